@@ -1105,6 +1105,697 @@ impl SnapshotDoubt {
         }
     }
 }
+/// Selects what to back up.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartBackupRunRequest {
+    /// Stack name. Empty for the whole cluster.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StartBackupRunRequest {
+    const NAME: &'static str = "StartBackupRunRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartBackupRunRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartBackupRunRequest".into()
+    }
+}
+/// Response of BackupRuns.StartBackupRun.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartBackupRunResponse {
+    /// The run's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StartBackupRunResponse {
+    const NAME: &'static str = "StartBackupRunResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartBackupRunResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartBackupRunResponse".into()
+    }
+}
+/// Selects a backup run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetBackupRunRequest {
+    /// The run's full ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetBackupRunRequest {
+    const NAME: &'static str = "GetBackupRunRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetBackupRunRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetBackupRunRequest".into()
+    }
+}
+/// Response of BackupRuns.GetBackupRun.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetBackupRunResponse {
+    /// The run.
+    #[prost(message, optional, tag = "1")]
+    pub run: ::core::option::Option<BackupRun>,
+}
+impl ::prost::Name for GetBackupRunResponse {
+    const NAME: &'static str = "GetBackupRunResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetBackupRunResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetBackupRunResponse".into()
+    }
+}
+/// Selects the backups to list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBackupsRequest {
+    /// List only the backups that contain this stack, which need not exist any more.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListBackupsRequest {
+    const NAME: &'static str = "ListBackupsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListBackupsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListBackupsRequest".into()
+    }
+}
+/// A list of backups.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBackupsResponse {
+    /// The backups in the repository, oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub backups: ::prost::alloc::vec::Vec<BackupSummary>,
+    /// The runs that have not ended, without their volumes.
+    #[prost(message, repeated, tag = "2")]
+    pub running: ::prost::alloc::vec::Vec<BackupRun>,
+}
+impl ::prost::Name for ListBackupsResponse {
+    const NAME: &'static str = "ListBackupsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListBackupsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListBackupsResponse".into()
+    }
+}
+/// The progress or result of a backup of the cluster or a stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupRun {
+    /// The run's ID, which is also the ID of the backup.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Stack name. Empty for the whole cluster.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// The current phase.
+    #[prost(enumeration = "BackupRunPhase", tag = "3")]
+    pub phase: i32,
+    /// Whether the cluster's schedule started the run.
+    #[prost(bool, tag = "4")]
+    pub scheduled: bool,
+    /// The cluster instance that started the run.
+    #[prost(string, tag = "5")]
+    pub instance: ::prost::alloc::string::String,
+    /// When the run was requested.
+    #[prost(message, optional, tag = "6")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// When the run succeeded or failed.
+    #[prost(message, optional, tag = "7")]
+    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The volumes that a policy covers.
+    #[prost(message, repeated, tag = "8")]
+    pub volumes: ::prost::alloc::vec::Vec<BackupRunVolume>,
+    /// Why the run failed.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    /// Problems that do not make the backup incomplete, such as data that the user has excluded.
+    #[prost(string, repeated, tag = "10")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The snapshot of the state and the images. Unset without a cluster policy.
+    #[prost(message, optional, tag = "11")]
+    pub saved: ::core::option::Option<SavedState>,
+    /// The requesting user. Empty for a scheduled run.
+    #[prost(string, tag = "200")]
+    pub author: ::prost::alloc::string::String,
+    /// Set if the run did not fail by itself, such as "canceled by ann". It then raises no alert.
+    #[prost(string, tag = "201")]
+    pub cancellation: ::prost::alloc::string::String,
+    /// The data that makes the backup incomplete, although no backup of a volume has failed. Set once
+    /// the volumes are backed up.
+    #[prost(message, repeated, tag = "370")]
+    pub omissions: ::prost::alloc::vec::Vec<BackupOmission>,
+    /// The stacks whose saved data may be partly migrated, because a deploy had not completed.
+    #[prost(string, repeated, tag = "380")]
+    pub partly_migrated_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for BackupRun {
+    const NAME: &'static str = "BackupRun";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupRun".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupRun".into()
+    }
+}
+/// Data of a service that is neither backed up nor declared to need no backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupOmission {
+    /// Name of the service's stack. Empty if it has none.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The data, such as "volume shop_data" or "path /srv/media".
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// Why it is left out, and the remedy.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackupOmission {
+    const NAME: &'static str = "BackupOmission";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupOmission".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupOmission".into()
+    }
+}
+/// The part of a backup run that concerns one volume.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupRunVolume {
+    /// ID of the volume's record.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Volume name or host path.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The revision of each stack that used the volume when its backup started, by stack name.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub revisions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// The operation that backs up the volume. Empty until it starts.
+    #[prost(string, tag = "4")]
+    pub operation_id: ::prost::alloc::string::String,
+    /// Set once the volume has been backed up.
+    #[prost(message, optional, tag = "5")]
+    pub result: ::core::option::Option<BackupResult>,
+    /// Why the volume was not backed up.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+    /// Whether the run leaves the volume to its own schedule.
+    #[prost(bool, tag = "7")]
+    pub skipped: bool,
+    /// When the operation started.
+    #[prost(message, optional, tag = "8")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Name of the volume's node.
+    #[prost(string, tag = "9")]
+    pub node: ::prost::alloc::string::String,
+    /// Since when an operation other than a backup delays the volume's backup.
+    #[prost(message, optional, tag = "202")]
+    pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether `error` is a cancellation, and not a failure.
+    #[prost(bool, tag = "380")]
+    pub canceled: bool,
+}
+impl ::prost::Name for BackupRunVolume {
+    const NAME: &'static str = "BackupRunVolume";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupRunVolume".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupRunVolume".into()
+    }
+}
+/// The result of saving the cluster state and the images.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SavedState {
+    /// The snapshot. `deleted` lists the IDs of backups.
+    #[prost(message, optional, tag = "1")]
+    pub result: ::core::option::Option<BackupResult>,
+    /// The images in the snapshot.
+    #[prost(string, repeated, tag = "2")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The reason for each image that could not be saved, by image.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub missing_images: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// IDs of the backups of the same stack, or of the cluster, that the retention rules have kept.
+    #[prost(string, repeated, tag = "4")]
+    pub retained: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SavedState {
+    const NAME: &'static str = "SavedState";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SavedState".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SavedState".into()
+    }
+}
+/// A backup of the cluster or a stack, as the repository lists it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupSummary {
+    /// The backup's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// ID of the restic snapshot with the state and the images.
+    #[prost(string, tag = "2")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// When the state was saved, which is after all volumes.
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Stack name. Empty for the whole cluster.
+    #[prost(string, tag = "4")]
+    pub stack: ::prost::alloc::string::String,
+    /// The cluster instance that owns the backup.
+    #[prost(string, tag = "5")]
+    pub instance: ::prost::alloc::string::String,
+    /// The stacks in the backup.
+    #[prost(string, repeated, tag = "6")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The stacks of which a volume or an image is missing.
+    #[prost(string, repeated, tag = "7")]
+    pub incomplete_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether any volume or image is missing.
+    #[prost(bool, tag = "8")]
+    pub incomplete: bool,
+    /// Total size of the state, the images and the volumes, before deduplication.
+    #[prost(uint64, tag = "9")]
+    pub size_bytes: u64,
+    /// Number of volumes that were backed up.
+    #[prost(uint32, tag = "10")]
+    pub volumes: u32,
+    /// Whether another cluster instance owns the backup.
+    #[prost(bool, tag = "11")]
+    pub foreign: bool,
+    /// Why the backup is restored only by its ID, if that is the case.
+    #[prost(enumeration = "SnapshotDoubt", tag = "40")]
+    pub doubt: i32,
+    /// What is missing, by stack name. The empty name stands for the services outside stacks. Backups
+    /// of earlier releases have no reasons.
+    #[prost(btree_map = "string, string", tag = "370")]
+    pub reasons: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Those of `incomplete_stacks` that lack only the run's `omissions`. No earlier backup is
+    /// preferred for them.
+    #[prost(string, repeated, tag = "371")]
+    pub undecided_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for BackupSummary {
+    const NAME: &'static str = "BackupSummary";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupSummary".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupSummary".into()
+    }
+}
+/// The phases of a backup run, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupRunPhase {
+    Unspecified = 0,
+    /// The run waits for an earlier run of the same stack, or of the cluster.
+    Queued = 1,
+    /// The nodes back up the volumes.
+    Volumes = 2,
+    /// The leader saves the cluster state and the images.
+    State = 3,
+    Succeeded = 4,
+    /// At least one part has failed. The other parts can be restored if `saved` is set.
+    Failed = 5,
+}
+impl BackupRunPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_RUN_PHASE_UNSPECIFIED",
+            Self::Queued => "BACKUP_RUN_PHASE_QUEUED",
+            Self::Volumes => "BACKUP_RUN_PHASE_VOLUMES",
+            Self::State => "BACKUP_RUN_PHASE_STATE",
+            Self::Succeeded => "BACKUP_RUN_PHASE_SUCCEEDED",
+            Self::Failed => "BACKUP_RUN_PHASE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_RUN_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_RUN_PHASE_QUEUED" => Some(Self::Queued),
+            "BACKUP_RUN_PHASE_VOLUMES" => Some(Self::Volumes),
+            "BACKUP_RUN_PHASE_STATE" => Some(Self::State),
+            "BACKUP_RUN_PHASE_SUCCEEDED" => Some(Self::Succeeded),
+            "BACKUP_RUN_PHASE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod backup_runs_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Starts and lists backups of the cluster and of stacks.
+    #[derive(Debug, Clone)]
+    pub struct BackupRunsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> BackupRunsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupRunsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupRunsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Starts a backup, which continues if the client disconnects or the leader changes.
+        pub fn start_backup_run(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartBackupRunRequest>,
+        ) -> crate::grpc::Reply<'_, super::StartBackupRunResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.BackupRuns/StartBackupRun",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the progress or the result of a recent backup.
+        pub fn get_backup_run(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetBackupRunRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetBackupRunResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.BackupRuns/GetBackupRun",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the backups in the repository of the cluster's policy.
+        pub fn list_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBackupsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListBackupsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.BackupRuns/ListBackups",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod backup_runs_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BackupRunsServer.
+    #[async_trait]
+    pub trait BackupRuns: std::marker::Send + std::marker::Sync + 'static {
+        /// Starts a backup, which continues if the client disconnects or the leader changes.
+        async fn start_backup_run(
+            &self,
+            request: tonic::Request<super::StartBackupRunRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartBackupRunResponse>,
+            tonic::Status,
+        >;
+        /// Returns the progress or the result of a recent backup.
+        async fn get_backup_run(
+            &self,
+            request: tonic::Request<super::GetBackupRunRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupRunResponse>,
+            tonic::Status,
+        >;
+        /// Lists the backups in the repository of the cluster's policy.
+        async fn list_backups(
+            &self,
+            request: tonic::Request<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Starts and lists backups of the cluster and of stacks.
+    #[derive(Debug)]
+    pub struct BackupRunsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BackupRunsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupRunsServer<T>
+    where
+        T: BackupRuns,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.BackupRuns/StartBackupRun" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_backup_run(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.BackupRuns/GetBackupRun" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_backup_run(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.BackupRuns/ListBackups" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_backups(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BackupRunsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.BackupRuns";
+    impl<T> tonic::server::NamedService for BackupRunsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(StartBackupRunRequest);
+crate::grpc::wire_message!(StartBackupRunResponse);
+crate::grpc::wire_message!(GetBackupRunRequest);
+crate::grpc::wire_message!(GetBackupRunResponse);
+crate::grpc::wire_message!(ListBackupsRequest);
+crate::grpc::wire_message!(ListBackupsResponse);
 /// The stored form of the policy. It never leaves the managers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterBackupConfig {
@@ -1148,6 +1839,12 @@ pub struct ClusterRepository {
     /// below the location, which are read and expired, but get no new snapshots.
     #[prost(string, repeated, tag = "50")]
     pub earlier_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Start of the last complete backup of the cluster, as of when the policy left this location.
+    #[prost(message, optional, tag = "440")]
+    pub backed_up_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The snapshot of that backup.
+    #[prost(string, tag = "441")]
+    pub snapshot_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ClusterRepository {
     const NAME: &'static str = "ClusterRepository";
@@ -1348,6 +2045,13 @@ pub struct BackupCoverage {
     /// How the bucket protects the backups. Set for S3, when the policy is changed or on request.
     #[prost(message, optional, tag = "51")]
     pub bucket: ::core::option::Option<BucketStatus>,
+    /// The location whose backups can be listed and restored. It outlasts the policy.
+    #[prost(string, tag = "440")]
+    pub location: ::prost::alloc::string::String,
+    /// The runs that have not ended, and the last run of the cluster and of each stack if it has failed.
+    /// Oldest first. Their `volumes` are only those that failed, with a name and no error.
+    #[prost(message, repeated, tag = "441")]
+    pub runs: ::prost::alloc::vec::Vec<BackupRun>,
 }
 impl ::prost::Name for BackupCoverage {
     const NAME: &'static str = "BackupCoverage";
@@ -1357,6 +2061,30 @@ impl ::prost::Name for BackupCoverage {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BackupCoverage".into()
+    }
+}
+/// How a volume or host path is backed up.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeCoverage {
+    /// The schedule, the retention rules and `stop`, after the cluster's policy has filled the omitted
+    /// keys. Unset if no policy covers the volume.
+    #[prost(message, optional, tag = "1")]
+    pub policy: ::core::option::Option<BackupPolicy>,
+    /// The location that has the volume's snapshots. It outlasts the policy.
+    #[prost(string, tag = "2")]
+    pub location: ::prost::alloc::string::String,
+    /// Why the scheduled backups do not protect the volume, if they do not.
+    #[prost(string, tag = "3")]
+    pub gap: ::prost::alloc::string::String,
+}
+impl ::prost::Name for VolumeCoverage {
+    const NAME: &'static str = "VolumeCoverage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeCoverage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeCoverage".into()
     }
 }
 /// The settings of an S3 bucket, as its server reports them.
@@ -1394,6 +2122,15 @@ pub struct BackupGap {
     /// Name of the node. Empty if the gap applies to every copy of the volume.
     #[prost(string, tag = "4")]
     pub node: ::prost::alloc::string::String,
+    /// Whether the user has chosen this, as with "x-shoal-backup: false". It is then no finding.
+    #[prost(bool, tag = "440")]
+    pub deliberate: bool,
+    /// ID of the volume's record, if it has one.
+    #[prost(string, tag = "441")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Name of a service that has the data, if it has no record.
+    #[prost(string, tag = "442")]
+    pub service: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupGap {
     const NAME: &'static str = "BackupGap";
@@ -5163,6 +5900,8 @@ pub enum RemedyKind {
     SyncSource = 41,
     /// Approve the canaries of a stack.
     ApproveCanary = 430,
+    /// Look at the notifiers, and add one.
+    Notifiers = 440,
 }
 impl RemedyKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -5214,6 +5953,7 @@ impl RemedyKind {
             Self::CreateSecret => "REMEDY_KIND_CREATE_SECRET",
             Self::SyncSource => "REMEDY_KIND_SYNC_SOURCE",
             Self::ApproveCanary => "REMEDY_KIND_APPROVE_CANARY",
+            Self::Notifiers => "REMEDY_KIND_NOTIFIERS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -5262,6 +6002,7 @@ impl RemedyKind {
             "REMEDY_KIND_CREATE_SECRET" => Some(Self::CreateSecret),
             "REMEDY_KIND_SYNC_SOURCE" => Some(Self::SyncSource),
             "REMEDY_KIND_APPROVE_CANARY" => Some(Self::ApproveCanary),
+            "REMEDY_KIND_NOTIFIERS" => Some(Self::Notifiers),
             _ => None,
         }
     }
@@ -5508,6 +6249,16 @@ pub struct GetClusterStatusResponse {
     /// The continuous backups in the stacks that the caller may see.
     #[prost(message, repeated, tag = "420")]
     pub restore_windows: ::prost::alloc::vec::Vec<RestoreWindow>,
+    /// What leaves the cluster's data or its alerts unprotected. Empty for a caller who is limited to
+    /// stacks.
+    #[prost(message, repeated, tag = "440")]
+    pub findings: ::prost::alloc::vec::Vec<ProtectionFinding>,
+    /// How each volume that the caller may see is backed up, by the ID of its record.
+    #[prost(btree_map = "string, message", tag = "441")]
+    pub volume_coverage: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeCoverage,
+    >,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -5517,6 +6268,32 @@ impl ::prost::Name for GetClusterStatusResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.GetClusterStatusResponse".into()
+    }
+}
+/// A missing or failing safeguard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProtectionFinding {
+    /// The safeguard.
+    #[prost(enumeration = "ProtectionArea", tag = "1")]
+    pub area: i32,
+    /// What is wrong, such as "no backup policy".
+    #[prost(string, tag = "2")]
+    pub summary: ::prost::alloc::string::String,
+    /// The effect or the cause, and what to do. GetClusterStatusResponse.remedies has its actions.
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
+    /// ID of the record of the volume that it concerns, if any.
+    #[prost(string, tag = "4")]
+    pub volume_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ProtectionFinding {
+    const NAME: &'static str = "ProtectionFinding";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProtectionFinding".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProtectionFinding".into()
     }
 }
 /// The progress of an upgrade.
@@ -6324,6 +7101,42 @@ impl NotifierKind {
         }
     }
 }
+/// The safeguard that a finding is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ProtectionArea {
+    Unspecified = 0,
+    /// The backups of the cluster or of a volume.
+    Backups = 1,
+    /// The mirror of a volume.
+    Mirrors = 2,
+    /// The delivery of alerts.
+    Notifiers = 3,
+}
+impl ProtectionArea {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PROTECTION_AREA_UNSPECIFIED",
+            Self::Backups => "PROTECTION_AREA_BACKUPS",
+            Self::Mirrors => "PROTECTION_AREA_MIRRORS",
+            Self::Notifiers => "PROTECTION_AREA_NOTIFIERS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROTECTION_AREA_UNSPECIFIED" => Some(Self::Unspecified),
+            "PROTECTION_AREA_BACKUPS" => Some(Self::Backups),
+            "PROTECTION_AREA_MIRRORS" => Some(Self::Mirrors),
+            "PROTECTION_AREA_NOTIFIERS" => Some(Self::Notifiers),
+            _ => None,
+        }
+    }
+}
 /// The state of a job's run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -6878,697 +7691,6 @@ crate::grpc::wire_message!(ListAlertsRequest);
 crate::grpc::wire_message!(ListAlertsResponse);
 crate::grpc::wire_message!(ListJobRunsRequest);
 crate::grpc::wire_message!(ListJobRunsResponse);
-/// Selects what to back up.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StartBackupRunRequest {
-    /// Stack name. Empty for the whole cluster.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-}
-impl ::prost::Name for StartBackupRunRequest {
-    const NAME: &'static str = "StartBackupRunRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StartBackupRunRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StartBackupRunRequest".into()
-    }
-}
-/// Response of BackupRuns.StartBackupRun.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StartBackupRunResponse {
-    /// The run's ID.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-}
-impl ::prost::Name for StartBackupRunResponse {
-    const NAME: &'static str = "StartBackupRunResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StartBackupRunResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StartBackupRunResponse".into()
-    }
-}
-/// Selects a backup run.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetBackupRunRequest {
-    /// The run's full ID.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-}
-impl ::prost::Name for GetBackupRunRequest {
-    const NAME: &'static str = "GetBackupRunRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetBackupRunRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetBackupRunRequest".into()
-    }
-}
-/// Response of BackupRuns.GetBackupRun.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetBackupRunResponse {
-    /// The run.
-    #[prost(message, optional, tag = "1")]
-    pub run: ::core::option::Option<BackupRun>,
-}
-impl ::prost::Name for GetBackupRunResponse {
-    const NAME: &'static str = "GetBackupRunResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetBackupRunResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetBackupRunResponse".into()
-    }
-}
-/// Selects the backups to list.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListBackupsRequest {
-    /// List only the backups that contain this stack, which need not exist any more.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-}
-impl ::prost::Name for ListBackupsRequest {
-    const NAME: &'static str = "ListBackupsRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListBackupsRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListBackupsRequest".into()
-    }
-}
-/// A list of backups.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListBackupsResponse {
-    /// The backups in the repository, oldest first.
-    #[prost(message, repeated, tag = "1")]
-    pub backups: ::prost::alloc::vec::Vec<BackupSummary>,
-    /// The runs that have not ended, without their volumes.
-    #[prost(message, repeated, tag = "2")]
-    pub running: ::prost::alloc::vec::Vec<BackupRun>,
-}
-impl ::prost::Name for ListBackupsResponse {
-    const NAME: &'static str = "ListBackupsResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListBackupsResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListBackupsResponse".into()
-    }
-}
-/// The progress or result of a backup of the cluster or a stack.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BackupRun {
-    /// The run's ID, which is also the ID of the backup.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// Stack name. Empty for the whole cluster.
-    #[prost(string, tag = "2")]
-    pub stack: ::prost::alloc::string::String,
-    /// The current phase.
-    #[prost(enumeration = "BackupRunPhase", tag = "3")]
-    pub phase: i32,
-    /// Whether the cluster's schedule started the run.
-    #[prost(bool, tag = "4")]
-    pub scheduled: bool,
-    /// The cluster instance that started the run.
-    #[prost(string, tag = "5")]
-    pub instance: ::prost::alloc::string::String,
-    /// When the run was requested.
-    #[prost(message, optional, tag = "6")]
-    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// When the run succeeded or failed.
-    #[prost(message, optional, tag = "7")]
-    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The volumes that a policy covers.
-    #[prost(message, repeated, tag = "8")]
-    pub volumes: ::prost::alloc::vec::Vec<BackupRunVolume>,
-    /// Why the run failed.
-    #[prost(string, tag = "9")]
-    pub error: ::prost::alloc::string::String,
-    /// Problems that do not make the backup incomplete, such as data that the user has excluded.
-    #[prost(string, repeated, tag = "10")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The snapshot of the state and the images. Unset without a cluster policy.
-    #[prost(message, optional, tag = "11")]
-    pub saved: ::core::option::Option<SavedState>,
-    /// The requesting user. Empty for a scheduled run.
-    #[prost(string, tag = "200")]
-    pub author: ::prost::alloc::string::String,
-    /// Set if the run did not fail by itself, such as "canceled by ann". It then raises no alert.
-    #[prost(string, tag = "201")]
-    pub cancellation: ::prost::alloc::string::String,
-    /// The data that makes the backup incomplete, although no backup of a volume has failed. Set once
-    /// the volumes are backed up.
-    #[prost(message, repeated, tag = "370")]
-    pub omissions: ::prost::alloc::vec::Vec<BackupOmission>,
-    /// The stacks whose saved data may be partly migrated, because a deploy had not completed.
-    #[prost(string, repeated, tag = "380")]
-    pub partly_migrated_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for BackupRun {
-    const NAME: &'static str = "BackupRun";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.BackupRun".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.BackupRun".into()
-    }
-}
-/// Data of a service that is neither backed up nor declared to need no backup.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackupOmission {
-    /// Name of the service's stack. Empty if it has none.
-    #[prost(string, tag = "1")]
-    pub stack: ::prost::alloc::string::String,
-    /// The data, such as "volume shop_data" or "path /srv/media".
-    #[prost(string, tag = "2")]
-    pub subject: ::prost::alloc::string::String,
-    /// Why it is left out, and the remedy.
-    #[prost(string, tag = "3")]
-    pub reason: ::prost::alloc::string::String,
-}
-impl ::prost::Name for BackupOmission {
-    const NAME: &'static str = "BackupOmission";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.BackupOmission".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.BackupOmission".into()
-    }
-}
-/// The part of a backup run that concerns one volume.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BackupRunVolume {
-    /// ID of the volume's record.
-    #[prost(string, tag = "1")]
-    pub volume_id: ::prost::alloc::string::String,
-    /// Volume name or host path.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// The revision of each stack that used the volume when its backup started, by stack name.
-    #[prost(btree_map = "string, uint64", tag = "3")]
-    pub revisions: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        u64,
-    >,
-    /// The operation that backs up the volume. Empty until it starts.
-    #[prost(string, tag = "4")]
-    pub operation_id: ::prost::alloc::string::String,
-    /// Set once the volume has been backed up.
-    #[prost(message, optional, tag = "5")]
-    pub result: ::core::option::Option<BackupResult>,
-    /// Why the volume was not backed up.
-    #[prost(string, tag = "6")]
-    pub error: ::prost::alloc::string::String,
-    /// Whether the run leaves the volume to its own schedule.
-    #[prost(bool, tag = "7")]
-    pub skipped: bool,
-    /// When the operation started.
-    #[prost(message, optional, tag = "8")]
-    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Name of the volume's node.
-    #[prost(string, tag = "9")]
-    pub node: ::prost::alloc::string::String,
-    /// Since when an operation other than a backup delays the volume's backup.
-    #[prost(message, optional, tag = "202")]
-    pub waiting_since: ::core::option::Option<::prost_types::Timestamp>,
-    /// Whether `error` is a cancellation, and not a failure.
-    #[prost(bool, tag = "380")]
-    pub canceled: bool,
-}
-impl ::prost::Name for BackupRunVolume {
-    const NAME: &'static str = "BackupRunVolume";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.BackupRunVolume".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.BackupRunVolume".into()
-    }
-}
-/// The result of saving the cluster state and the images.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SavedState {
-    /// The snapshot. `deleted` lists the IDs of backups.
-    #[prost(message, optional, tag = "1")]
-    pub result: ::core::option::Option<BackupResult>,
-    /// The images in the snapshot.
-    #[prost(string, repeated, tag = "2")]
-    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The reason for each image that could not be saved, by image.
-    #[prost(btree_map = "string, string", tag = "3")]
-    pub missing_images: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// IDs of the backups of the same stack, or of the cluster, that the retention rules have kept.
-    #[prost(string, repeated, tag = "4")]
-    pub retained: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for SavedState {
-    const NAME: &'static str = "SavedState";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.SavedState".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.SavedState".into()
-    }
-}
-/// A backup of the cluster or a stack, as the repository lists it.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BackupSummary {
-    /// The backup's ID.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// ID of the restic snapshot with the state and the images.
-    #[prost(string, tag = "2")]
-    pub snapshot_id: ::prost::alloc::string::String,
-    /// When the state was saved, which is after all volumes.
-    #[prost(message, optional, tag = "3")]
-    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Stack name. Empty for the whole cluster.
-    #[prost(string, tag = "4")]
-    pub stack: ::prost::alloc::string::String,
-    /// The cluster instance that owns the backup.
-    #[prost(string, tag = "5")]
-    pub instance: ::prost::alloc::string::String,
-    /// The stacks in the backup.
-    #[prost(string, repeated, tag = "6")]
-    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The stacks of which a volume or an image is missing.
-    #[prost(string, repeated, tag = "7")]
-    pub incomplete_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether any volume or image is missing.
-    #[prost(bool, tag = "8")]
-    pub incomplete: bool,
-    /// Total size of the state, the images and the volumes, before deduplication.
-    #[prost(uint64, tag = "9")]
-    pub size_bytes: u64,
-    /// Number of volumes that were backed up.
-    #[prost(uint32, tag = "10")]
-    pub volumes: u32,
-    /// Whether another cluster instance owns the backup.
-    #[prost(bool, tag = "11")]
-    pub foreign: bool,
-    /// Why the backup is restored only by its ID, if that is the case.
-    #[prost(enumeration = "SnapshotDoubt", tag = "40")]
-    pub doubt: i32,
-    /// What is missing, by stack name. The empty name stands for the services outside stacks. Backups
-    /// of earlier releases have no reasons.
-    #[prost(btree_map = "string, string", tag = "370")]
-    pub reasons: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// Those of `incomplete_stacks` that lack only the run's `omissions`. No earlier backup is
-    /// preferred for them.
-    #[prost(string, repeated, tag = "371")]
-    pub undecided_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for BackupSummary {
-    const NAME: &'static str = "BackupSummary";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.BackupSummary".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.BackupSummary".into()
-    }
-}
-/// The phases of a backup run, in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum BackupRunPhase {
-    Unspecified = 0,
-    /// The run waits for an earlier run of the same stack, or of the cluster.
-    Queued = 1,
-    /// The nodes back up the volumes.
-    Volumes = 2,
-    /// The leader saves the cluster state and the images.
-    State = 3,
-    Succeeded = 4,
-    /// At least one part has failed. The other parts can be restored if `saved` is set.
-    Failed = 5,
-}
-impl BackupRunPhase {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "BACKUP_RUN_PHASE_UNSPECIFIED",
-            Self::Queued => "BACKUP_RUN_PHASE_QUEUED",
-            Self::Volumes => "BACKUP_RUN_PHASE_VOLUMES",
-            Self::State => "BACKUP_RUN_PHASE_STATE",
-            Self::Succeeded => "BACKUP_RUN_PHASE_SUCCEEDED",
-            Self::Failed => "BACKUP_RUN_PHASE_FAILED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "BACKUP_RUN_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
-            "BACKUP_RUN_PHASE_QUEUED" => Some(Self::Queued),
-            "BACKUP_RUN_PHASE_VOLUMES" => Some(Self::Volumes),
-            "BACKUP_RUN_PHASE_STATE" => Some(Self::State),
-            "BACKUP_RUN_PHASE_SUCCEEDED" => Some(Self::Succeeded),
-            "BACKUP_RUN_PHASE_FAILED" => Some(Self::Failed),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod backup_runs_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Starts and lists backups of the cluster and of stacks.
-    #[derive(Debug, Clone)]
-    pub struct BackupRunsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> BackupRunsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> BackupRunsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            BackupRunsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Starts a backup, which continues if the client disconnects or the leader changes.
-        pub fn start_backup_run(
-            &mut self,
-            request: impl tonic::IntoRequest<super::StartBackupRunRequest>,
-        ) -> crate::grpc::Reply<'_, super::StartBackupRunResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.BackupRuns/StartBackupRun",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Returns the progress or the result of a recent backup.
-        pub fn get_backup_run(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetBackupRunRequest>,
-        ) -> crate::grpc::Reply<'_, super::GetBackupRunResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.BackupRuns/GetBackupRun",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Lists the backups in the repository of the cluster's policy.
-        pub fn list_backups(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListBackupsRequest>,
-        ) -> crate::grpc::Reply<'_, super::ListBackupsResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.BackupRuns/ListBackups",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod backup_runs_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with BackupRunsServer.
-    #[async_trait]
-    pub trait BackupRuns: std::marker::Send + std::marker::Sync + 'static {
-        /// Starts a backup, which continues if the client disconnects or the leader changes.
-        async fn start_backup_run(
-            &self,
-            request: tonic::Request<super::StartBackupRunRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StartBackupRunResponse>,
-            tonic::Status,
-        >;
-        /// Returns the progress or the result of a recent backup.
-        async fn get_backup_run(
-            &self,
-            request: tonic::Request<super::GetBackupRunRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetBackupRunResponse>,
-            tonic::Status,
-        >;
-        /// Lists the backups in the repository of the cluster's policy.
-        async fn list_backups(
-            &self,
-            request: tonic::Request<super::ListBackupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListBackupsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Starts and lists backups of the cluster and of stacks.
-    #[derive(Debug)]
-    pub struct BackupRunsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> BackupRunsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupRunsServer<T>
-    where
-        T: BackupRuns,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-        B: Body<Data = Bytes>,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            use crate::grpc::server::{Call, Responses};
-            let inner = Arc::clone(&self.inner);
-            let call = Call {
-                request: req.map(tonic::body::Body::new),
-                accept_compression: self.accept_compression_encodings,
-                send_compression: self.send_compression_encodings,
-                max_request_bytes: self.max_decoding_message_size,
-                max_response_bytes: self.max_encoding_message_size,
-            };
-            match call.request.uri().path() {
-                "/shoal.v1.BackupRuns/StartBackupRun" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::start_backup_run(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.BackupRuns/GetBackupRun" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::get_backup_run(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.BackupRuns/ListBackups" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::list_backups(s, r),
-                        Responses::message,
-                    )
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for BackupRunsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "shoal.v1.BackupRuns";
-    impl<T> tonic::server::NamedService for BackupRunsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-crate::grpc::wire_message!(StartBackupRunRequest);
-crate::grpc::wire_message!(StartBackupRunResponse);
-crate::grpc::wire_message!(GetBackupRunRequest);
-crate::grpc::wire_message!(GetBackupRunResponse);
-crate::grpc::wire_message!(ListBackupsRequest);
-crate::grpc::wire_message!(ListBackupsResponse);
 /// A part of a byte stream with a volume's data.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChunk {
@@ -8454,6 +8576,9 @@ pub struct ClusterVolume {
     /// Whether the node has reported that nothing was written to the current copy.
     #[prost(bool, tag = "381")]
     pub empty: bool,
+    /// The last few copies that an operation has replaced, oldest first.
+    #[prost(message, repeated, tag = "440")]
+    pub replacements: ::prost::alloc::vec::Vec<CopyReplacement>,
 }
 impl ::prost::Name for ClusterVolume {
     const NAME: &'static str = "ClusterVolume";
@@ -8463,6 +8588,31 @@ impl ::prost::Name for ClusterVolume {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ClusterVolume".into()
+    }
+}
+/// When and how an operation replaced a copy of a volume.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyReplacement {
+    /// Identity of the copy that was replaced.
+    #[prost(string, tag = "1")]
+    pub copy_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub replaced_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The operation that created the next copy.
+    #[prost(enumeration = "VolumeOperationKind", tag = "3")]
+    pub operation: i32,
+    /// The node of the next copy.
+    #[prost(string, tag = "4")]
+    pub node_name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CopyReplacement {
+    const NAME: &'static str = "CopyReplacement";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CopyReplacement".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CopyReplacement".into()
     }
 }
 /// The place of an anonymous volume, or of a named volume that has taken over its data.
@@ -13131,6 +13281,9 @@ pub struct ListImagesRequest {
     /// Also return each image's labels and number of containers.
     #[prost(bool, tag = "3")]
     pub details: bool,
+    /// Only list the images that PruneImages with `all` would delete.
+    #[prost(bool, tag = "4")]
+    pub prunable: bool,
 }
 impl ::prost::Name for ListImagesRequest {
     const NAME: &'static str = "ListImagesRequest";
@@ -18752,6 +18905,9 @@ pub struct ServiceVerdict {
     /// The outcome, and the counts of both versions.
     #[prost(message, optional, tag = "2")]
     pub verdict: ::core::option::Option<TrafficVerdict>,
+    /// The service and its verdict in one line.
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ServiceVerdict {
     const NAME: &'static str = "ServiceVerdict";
@@ -19653,6 +19809,191 @@ impl GitSettingKind {
             "GIT_SETTING_KIND_SECRET_FILE" => Some(Self::SecretFile),
             "GIT_SETTING_KIND_PROFILE" => Some(Self::Profile),
             "GIT_SETTING_KIND_DOMAIN" => Some(Self::Domain),
+            _ => None,
+        }
+    }
+}
+/// How a service or stack is doing. A stack has the state of its most urgent service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealthVerdict {
+    /// The state.
+    #[prost(enumeration = "HealthState", tag = "1")]
+    pub state: i32,
+    /// How urgent the state is.
+    #[prost(enumeration = "HealthLevel", tag = "2")]
+    pub level: i32,
+    /// The state in lowercase words, such as "running" or "crash loop".
+    #[prost(string, tag = "3")]
+    pub label: ::prost::alloc::string::String,
+    /// For a stack, what else matters in a few words, such as "deploying" or "rolled back".
+    #[prost(string, tag = "4")]
+    pub remark: ::prost::alloc::string::String,
+    /// For a service, why its update is held, or that it has continued although requests fail.
+    #[prost(string, tag = "5")]
+    pub trial: ::prost::alloc::string::String,
+}
+impl ::prost::Name for HealthVerdict {
+    const NAME: &'static str = "HealthVerdict";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.HealthVerdict".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.HealthVerdict".into()
+    }
+}
+/// The urgency of a HealthVerdict, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HealthLevel {
+    Unspecified = 0,
+    /// Nothing runs, and nothing should.
+    Inactive = 1,
+    /// Everything runs.
+    Good = 2,
+    /// A change is in progress.
+    Changing = 3,
+    /// Needs attention soon.
+    Warning = 4,
+    /// Something does not work.
+    Critical = 5,
+}
+impl HealthLevel {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HEALTH_LEVEL_UNSPECIFIED",
+            Self::Inactive => "HEALTH_LEVEL_INACTIVE",
+            Self::Good => "HEALTH_LEVEL_GOOD",
+            Self::Changing => "HEALTH_LEVEL_CHANGING",
+            Self::Warning => "HEALTH_LEVEL_WARNING",
+            Self::Critical => "HEALTH_LEVEL_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HEALTH_LEVEL_UNSPECIFIED" => Some(Self::Unspecified),
+            "HEALTH_LEVEL_INACTIVE" => Some(Self::Inactive),
+            "HEALTH_LEVEL_GOOD" => Some(Self::Good),
+            "HEALTH_LEVEL_CHANGING" => Some(Self::Changing),
+            "HEALTH_LEVEL_WARNING" => Some(Self::Warning),
+            "HEALTH_LEVEL_CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
+/// The state of a service or stack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HealthState {
+    Unspecified = 0,
+    /// All replicas run.
+    Running = 1,
+    /// Some replicas do not run yet.
+    Starting = 2,
+    /// An update replaces the tasks.
+    Updating = 3,
+    /// An update waits for a canary or for a traffic verdict.
+    UpdateHeld = 4,
+    /// An update or its rollback has stopped halfway.
+    UpdatePaused = 5,
+    /// An update is being undone.
+    RollingBack = 6,
+    /// A user has restarted the service.
+    Restarting = 7,
+    /// A user has stopped the service, and some tasks still run.
+    Stopping = 8,
+    /// A user has stopped the service, or each of its containers.
+    Stopped = 9,
+    /// Some services of the stack are stopped.
+    PartlyStopped = 10,
+    /// The service or stack is being removed.
+    Removing = 11,
+    /// No task is wanted, as after scaling to 0.
+    Idle = 12,
+    /// The tasks have exited as intended.
+    Completed = 13,
+    /// The job waits for its next run.
+    Scheduled = 14,
+    /// The job's schedule is suspended.
+    Suspended = 15,
+    /// An alert is active, and the label names its condition.
+    Alert = 16,
+    /// The problem of an alert has ended. The alert lasts until the service has been healthy for a minute.
+    Recovering = 17,
+    /// A task fails its health check.
+    Unhealthy = 18,
+    /// A task has failed, and has no replacement.
+    Exited = 19,
+    /// The replacement of a failed task does not run yet.
+    Retrying = 20,
+    /// A task has found no node.
+    Pending = 21,
+    /// A replica is missing because its node is down.
+    Lost = 22,
+}
+impl HealthState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HEALTH_STATE_UNSPECIFIED",
+            Self::Running => "HEALTH_STATE_RUNNING",
+            Self::Starting => "HEALTH_STATE_STARTING",
+            Self::Updating => "HEALTH_STATE_UPDATING",
+            Self::UpdateHeld => "HEALTH_STATE_UPDATE_HELD",
+            Self::UpdatePaused => "HEALTH_STATE_UPDATE_PAUSED",
+            Self::RollingBack => "HEALTH_STATE_ROLLING_BACK",
+            Self::Restarting => "HEALTH_STATE_RESTARTING",
+            Self::Stopping => "HEALTH_STATE_STOPPING",
+            Self::Stopped => "HEALTH_STATE_STOPPED",
+            Self::PartlyStopped => "HEALTH_STATE_PARTLY_STOPPED",
+            Self::Removing => "HEALTH_STATE_REMOVING",
+            Self::Idle => "HEALTH_STATE_IDLE",
+            Self::Completed => "HEALTH_STATE_COMPLETED",
+            Self::Scheduled => "HEALTH_STATE_SCHEDULED",
+            Self::Suspended => "HEALTH_STATE_SUSPENDED",
+            Self::Alert => "HEALTH_STATE_ALERT",
+            Self::Recovering => "HEALTH_STATE_RECOVERING",
+            Self::Unhealthy => "HEALTH_STATE_UNHEALTHY",
+            Self::Exited => "HEALTH_STATE_EXITED",
+            Self::Retrying => "HEALTH_STATE_RETRYING",
+            Self::Pending => "HEALTH_STATE_PENDING",
+            Self::Lost => "HEALTH_STATE_LOST",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HEALTH_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "HEALTH_STATE_RUNNING" => Some(Self::Running),
+            "HEALTH_STATE_STARTING" => Some(Self::Starting),
+            "HEALTH_STATE_UPDATING" => Some(Self::Updating),
+            "HEALTH_STATE_UPDATE_HELD" => Some(Self::UpdateHeld),
+            "HEALTH_STATE_UPDATE_PAUSED" => Some(Self::UpdatePaused),
+            "HEALTH_STATE_ROLLING_BACK" => Some(Self::RollingBack),
+            "HEALTH_STATE_RESTARTING" => Some(Self::Restarting),
+            "HEALTH_STATE_STOPPING" => Some(Self::Stopping),
+            "HEALTH_STATE_STOPPED" => Some(Self::Stopped),
+            "HEALTH_STATE_PARTLY_STOPPED" => Some(Self::PartlyStopped),
+            "HEALTH_STATE_REMOVING" => Some(Self::Removing),
+            "HEALTH_STATE_IDLE" => Some(Self::Idle),
+            "HEALTH_STATE_COMPLETED" => Some(Self::Completed),
+            "HEALTH_STATE_SCHEDULED" => Some(Self::Scheduled),
+            "HEALTH_STATE_SUSPENDED" => Some(Self::Suspended),
+            "HEALTH_STATE_ALERT" => Some(Self::Alert),
+            "HEALTH_STATE_RECOVERING" => Some(Self::Recovering),
+            "HEALTH_STATE_UNHEALTHY" => Some(Self::Unhealthy),
+            "HEALTH_STATE_EXITED" => Some(Self::Exited),
+            "HEALTH_STATE_RETRYING" => Some(Self::Retrying),
+            "HEALTH_STATE_PENDING" => Some(Self::Pending),
+            "HEALTH_STATE_LOST" => Some(Self::Lost),
             _ => None,
         }
     }
@@ -20784,6 +21125,9 @@ pub struct StackMarker {
     /// The commit from which the revision comes. Unset for a manual change.
     #[prost(message, optional, tag = "7")]
     pub commit: ::core::option::Option<GitCommit>,
+    /// How the rollout of the revision has ended. Unspecified for a manual change.
+    #[prost(enumeration = "RevisionResult", tag = "8")]
+    pub result: i32,
 }
 impl ::prost::Name for StackMarker {
     const NAME: &'static str = "StackMarker";
@@ -20793,6 +21137,59 @@ impl ::prost::Name for StackMarker {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StackMarker".into()
+    }
+}
+/// How the rollout of a stack's revision has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RevisionResult {
+    /// The revision had no rollout, or its result was not recorded.
+    Unspecified = 0,
+    /// The rollout has not ended.
+    InProgress = 1,
+    /// All services have converged.
+    Succeeded = 2,
+    /// The rollout has failed, and was not undone automatically.
+    Failed = 3,
+    /// A user or another operation has ended the rollout.
+    Canceled = 4,
+    /// The rollout has failed, and the leader is undoing it.
+    RollingBack = 5,
+    /// The rollout has failed, and the leader has undone it.
+    RolledBack = 6,
+    /// Another deploy or rollback began before the rollout had ended.
+    Replaced = 7,
+}
+impl RevisionResult {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REVISION_RESULT_UNSPECIFIED",
+            Self::InProgress => "REVISION_RESULT_IN_PROGRESS",
+            Self::Succeeded => "REVISION_RESULT_SUCCEEDED",
+            Self::Failed => "REVISION_RESULT_FAILED",
+            Self::Canceled => "REVISION_RESULT_CANCELED",
+            Self::RollingBack => "REVISION_RESULT_ROLLING_BACK",
+            Self::RolledBack => "REVISION_RESULT_ROLLED_BACK",
+            Self::Replaced => "REVISION_RESULT_REPLACED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REVISION_RESULT_UNSPECIFIED" => Some(Self::Unspecified),
+            "REVISION_RESULT_IN_PROGRESS" => Some(Self::InProgress),
+            "REVISION_RESULT_SUCCEEDED" => Some(Self::Succeeded),
+            "REVISION_RESULT_FAILED" => Some(Self::Failed),
+            "REVISION_RESULT_CANCELED" => Some(Self::Canceled),
+            "REVISION_RESULT_ROLLING_BACK" => Some(Self::RollingBack),
+            "REVISION_RESULT_ROLLED_BACK" => Some(Self::RolledBack),
+            "REVISION_RESULT_REPLACED" => Some(Self::Replaced),
+            _ => None,
+        }
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -22548,9 +22945,12 @@ pub struct StackSummary {
     /// The changes that a deploy of the unchanged compose files would undo.
     #[prost(message, repeated, tag = "30")]
     pub drift: ::prost::alloc::vec::Vec<StackDrift>,
-    /// Number of services that lack running tasks or have an alert.
+    /// Number of services that lack running tasks or have a problem.
     #[prost(uint64, tag = "31")]
     pub unhealthy_services: u64,
+    /// How the stack is doing.
+    #[prost(message, optional, tag = "32")]
+    pub health: ::core::option::Option<HealthVerdict>,
 }
 impl ::prost::Name for StackSummary {
     const NAME: &'static str = "StackSummary";
@@ -22689,6 +23089,9 @@ pub struct ServiceSummary {
     pub service: ::core::option::Option<Service>,
     #[prost(message, optional, tag = "2")]
     pub counts: ::core::option::Option<ServiceCounts>,
+    /// How the service is doing.
+    #[prost(message, optional, tag = "3")]
+    pub health: ::core::option::Option<HealthVerdict>,
 }
 impl ::prost::Name for ServiceSummary {
     const NAME: &'static str = "ServiceSummary";
@@ -33601,6 +34004,9 @@ pub struct StackRevisionSummary {
     /// The user who deployed the revision, or the users who made the manual changes that it saves.
     #[prost(string, repeated, tag = "501")]
     pub changed_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How the rollout of the revision has ended.
+    #[prost(enumeration = "RevisionResult", tag = "510")]
+    pub result: i32,
 }
 impl ::prost::Name for StackRevisionSummary {
     const NAME: &'static str = "StackRevisionSummary";
@@ -38007,6 +38413,144 @@ impl ::prost::Name for ValidateProjectResponse {
         "/shoal.v1.ValidateProjectResponse".into()
     }
 }
+/// Variables that a user has entered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ParseVariablesRequest {
+    /// The contents of an env file. A value may refer only to the variables of earlier lines.
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ParseVariablesRequest {
+    const NAME: &'static str = "ParseVariablesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ParseVariablesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ParseVariablesRequest".into()
+    }
+}
+/// The variables of an env file.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ParseVariablesResponse {
+    /// The values by name, for SetGitSourceRequest.set_variables.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub values: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The values that refer to other variables, for SetGitSourceRequest.variable_templates.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub templates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VariableTemplate,
+    >,
+}
+impl ::prost::Name for ParseVariablesResponse {
+    const NAME: &'static str = "ParseVariablesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ParseVariablesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ParseVariablesResponse".into()
+    }
+}
+/// An entry of a service's `env_file`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnvFileReference {
+    /// The file, in the form of ProjectFile.path.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Whether the entry has `format: raw`.
+    #[prost(bool, tag = "2")]
+    pub raw: bool,
+}
+impl ::prost::Name for EnvFileReference {
+    const NAME: &'static str = "EnvFileReference";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.EnvFileReference".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.EnvFileReference".into()
+    }
+}
+/// A value to change, such as an image or an environment variable.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProposeEditRequest {
+    /// The project.
+    #[prost(message, optional, tag = "1")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// The value in a compose file, before interpolation. Empty if no compose file has it.
+    #[prost(string, tag = "2")]
+    pub template: ::prost::alloc::string::String,
+    /// The deployed value.
+    #[prost(string, tag = "3")]
+    pub current: ::prost::alloc::string::String,
+    /// The new value. Unset to remove the variable `name`.
+    #[prost(string, optional, tag = "4")]
+    pub value: ::core::option::Option<::prost::alloc::string::String>,
+    /// The name of the environment variable in `env_files`.
+    #[prost(string, tag = "5")]
+    pub name: ::prost::alloc::string::String,
+    /// The env files that may supply the value.
+    #[prost(message, repeated, tag = "6")]
+    pub env_files: ::prost::alloc::vec::Vec<EnvFileReference>,
+}
+impl ::prost::Name for ProposeEditRequest {
+    const NAME: &'static str = "ProposeEditRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProposeEditRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProposeEditRequest".into()
+    }
+}
+/// The places in which a value can change. Each edit applies to the project of the request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProposeEditResponse {
+    /// Whether the request's template can expand to the deployed value.
+    #[prost(bool, tag = "1")]
+    pub template_matches: bool,
+    /// The new value for a compose file. It keeps the references whose part of the value is unchanged.
+    #[prost(string, tag = "2")]
+    pub template: ::prost::alloc::string::String,
+    /// Whether `template` refers to any variable.
+    #[prost(bool, tag = "3")]
+    pub keeps_references: bool,
+    /// The variables that make the request's template expand to the new value. Empty if the change is
+    /// outside the variables, or could belong to more than one of them.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub assignments: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The project with `assignments`, each in the env file that supplies it or else in `variables`.
+    /// Unset if there are none.
+    #[prost(message, optional, tag = "5")]
+    pub assigned_project: ::core::option::Option<ComposeProject>,
+    /// Those of the request's env files that have the variable, after the change.
+    #[prost(message, repeated, tag = "6")]
+    pub env_files: ::prost::alloc::vec::Vec<ProjectFile>,
+    /// The variables that any file of the project refers to.
+    #[prost(string, repeated, tag = "7")]
+    pub referenced_variables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The variables that any file of the project has if it is read as an env file.
+    #[prost(string, repeated, tag = "8")]
+    pub assigned_variables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ProposeEditResponse {
+    const NAME: &'static str = "ProposeEditResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProposeEditResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProposeEditResponse".into()
+    }
+}
 /// A project whose deploy is to be simulated.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PlanProjectRequest {
@@ -38257,6 +38801,38 @@ pub mod projects_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Reads text in the format of an env file, as the variables to store with a Git source. Invalid
+        /// text fails with INVALID_ARGUMENT.
+        pub fn parse_variables(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ParseVariablesRequest>,
+        ) -> crate::grpc::Reply<'_, super::ParseVariablesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Projects/ParseVariables",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the edits of a project's variables and env files that change or remove one value. It
+        /// changes nothing.
+        pub fn propose_edit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProposeEditRequest>,
+        ) -> crate::grpc::Reply<'_, super::ProposeEditResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Projects/ProposeEdit",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -38295,6 +38871,24 @@ pub mod projects_server {
             request: tonic::Request<super::DeployProjectRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DeployProjectResponse>,
+            tonic::Status,
+        >;
+        /// Reads text in the format of an env file, as the variables to store with a Git source. Invalid
+        /// text fails with INVALID_ARGUMENT.
+        async fn parse_variables(
+            &self,
+            request: tonic::Request<super::ParseVariablesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ParseVariablesResponse>,
+            tonic::Status,
+        >;
+        /// Returns the edits of a project's variables and env files that change or remove one value. It
+        /// changes nothing.
+        async fn propose_edit(
+            &self,
+            request: tonic::Request<super::ProposeEditRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProposeEditResponse>,
             tonic::Status,
         >;
     }
@@ -38410,6 +39004,20 @@ pub mod projects_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Projects/ParseVariables" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::parse_variables(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Projects/ProposeEdit" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::propose_edit(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -38456,6 +39064,10 @@ crate::grpc::wire_message!(PlanProjectRequest);
 crate::grpc::wire_message!(PlanProjectResponse);
 crate::grpc::wire_message!(DeployProjectRequest);
 crate::grpc::wire_message!(DeployProjectResponse);
+crate::grpc::wire_message!(ParseVariablesRequest);
+crate::grpc::wire_message!(ParseVariablesResponse);
+crate::grpc::wire_message!(ProposeEditRequest);
+crate::grpc::wire_message!(ProposeEditResponse);
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftFrame {
     /// The sender's Raft member ID.

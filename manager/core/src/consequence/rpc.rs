@@ -88,13 +88,14 @@ mod tests {
     Build PruneBuildCache RestoreCluster CreateContainer StartContainer StopContainer \
     RestartContainer KillContainer PauseContainer UnpauseContainer RenameContainer \
     RemoveContainer UpdateContainer ConnectNetwork DisconnectNetwork PruneContainers \
-    AttachContainer ExecContainer CreateExec StartExec ForwardPort TopContainer \
+    AttachContainer ExecContainer RunContainer CreateExec StartExec ForwardPort TopContainer \
     CreateNodeNetwork RemoveNodeNetwork DiffContainer CommitContainer ExportContainer \
     CopyFromContainer CopyToContainer ListBackupChecks ListVolumeSnapshots Backup CheckLogin \
     PullImage ReplicateImage CreateImageIndex PushImage ImportImage RemoveImage TagImage \
     PruneImages SaveImages LoadImages VerifyImages ListDnsProviders Unlock ValidateProject \
     PlanProject DeployProject GetStackRestore CreateVolume DeleteSnapshots CheckRepository \
-    ReadSnapshots SaveWal RemoveVolume PruneVolumes ExportVolume ReadVolumeFile SyncVolume ImportVolume";
+    ReadSnapshots SaveWal RemoveVolume PruneVolumes ExportVolume ReadVolumeFile SyncVolume ImportVolume \
+    ParseVariables ProposeEdit RemoveStackData";
 
     /// Returns whether users can change anything with the method.
     fn may_change(method: &Method) -> bool {

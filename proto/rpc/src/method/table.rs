@@ -125,6 +125,7 @@ const CONTAINERS: &[Method] = &[
     rpc("ContainerLogs", Operator, Container(Single)).viewer(),
     rpc("AttachContainer", Operator, Container(Header)).deployer(),
     rpc("ExecContainer", Operator, Container(Header)).deployer().audit(Audit::Always),
+    rpc("RunContainer", Operator, Node).deployer().audit(Audit::Always),
     rpc("CreateExec", Operator, Node).audit(Audit::Always),
     rpc("StartExec", Operator, Node),
     rpc("InspectExec", Operator, Node).idempotent().audit(Audit::Never),
@@ -260,13 +261,13 @@ const INGRESS: &[Method] = &[
 
 const GIT_SOURCES: &[Method] = &[
     rpc("SetGitSource", Operator, Leader).deployer(),
-    rpc("GetGitSource", Operator, Leader).idempotent().deployer(),
+    rpc("GetGitSource", Operator, Leader).viewer(),
     rpc("ListGitSources", Operator, Manager).viewer(),
     rpc("RemoveGitSource", Operator, Leader).deployer(),
     rpc("SyncGitSource", Operator, Leader).deployer(),
     rpc("SuspendGitSource", Operator, Leader).idempotent().deployer(),
     rpc("ReviewGitSync", Operator, Leader).deployer(),
-    rpc("WatchGitSync", Operator, Leader).idempotent().deployer(),
+    rpc("WatchGitSync", Operator, Leader).viewer(),
     rpc("ScanGitHostKeys", Operator, Leader).idempotent().deployer().cancel_on_disconnect(),
     rpc("PollGitSource", Operator, Leader).idempotent(),
 ];
@@ -279,12 +280,14 @@ const PROJECTS: &[Method] = &[
     rpc("ValidateProject", LocalOperator, Local).deployer(),
     rpc("PlanProject", LocalOperator, Local).deployer(),
     rpc("DeployProject", LocalOperator, Local).deployer(),
+    rpc("ParseVariables", LocalOperator, Local).deployer(),
+    rpc("ProposeEdit", LocalOperator, Local).deployer(),
 ];
 
 const STACKS: &[Method] = &[
     rpc("GetStack", Operator, Manager).viewer(),
     rpc("ListStackRevisions", Operator, Manager).viewer(),
-    rpc("GetStackRevision", Operator, Manager).idempotent().deployer(),
+    rpc("GetStackRevision", Operator, Manager).viewer(),
     rpc("PlanStack", Operator, Manager).idempotent().deployer(),
     rpc("AdmitStack", Operator, Leader).idempotent().deployer(),
     rpc("PlanShutdown", Operator, Manager).idempotent().deployer(),
@@ -368,6 +371,7 @@ const VOLUMES: &[Method] = &[
     rpc("InspectVolume", Operator, Node).viewer(),
     rpc("RemoveVolume", Operator, Node).deployer(),
     rpc("PruneVolumes", Operator, Node),
+    rpc("RemoveStackData", Operator, Node),
     rpc("ExportVolume", Operator, Node).deployer().audit(Audit::Always),
     rpc("ListVolumeDirectory", Operator, Node).idempotent().deployer(),
     rpc("ReadVolumeFile", Operator, Node).deployer().audit(Audit::Always),
