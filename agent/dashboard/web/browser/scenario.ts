@@ -5,6 +5,8 @@ import { Dashboard, launchBrowser, type Steps } from "./dashboard.ts";
 import { startRelay } from "./relay.ts";
 import * as access from "./steps/access.ts";
 import * as infrastructure from "./steps/infrastructure.ts";
+import * as refusals from "./steps/refusals.ts";
+import * as rollouts from "./steps/rollouts.ts";
 import * as workloads from "./steps/workloads.ts";
 
 await disableAcme();
@@ -22,7 +24,9 @@ const steps: Steps = {
   "use the terminal": workloads.useTerminal,
   "edit a stack that ctl deployed, and roll it back": workloads.breakAndRollBack,
   "restart a service": workloads.restart,
+  "see an automatic rollback": rollouts.seeAutomaticRollback,
   "explain a failing health check and route": workloads.explainOutages,
+  "release a reserved domain": refusals.releaseDomain,
   "back up and move a volume": infrastructure.backUpAndMove,
   "list resources": infrastructure.listResources,
   "drain a node": infrastructure.drain,
@@ -30,6 +34,7 @@ const steps: Steps = {
   "watch a node fail": infrastructure.watchNodeFail,
   "check a viewer's limits": access.viewerLimits,
   "check a deployer's limits": access.deployerLimits,
+  "follow a change of permissions": access.followAccess,
   "use a login link": access.useLoginLink,
 };
 
