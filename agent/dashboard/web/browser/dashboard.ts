@@ -9,8 +9,9 @@ const TIMEOUT_MS = Number(process.env.TEST_TIMEOUT_MS ?? 60_000);
 const AUDIT_ATTEMPTS = 3;
 const VARIANTS = [
   { name: "phone", colorScheme: "light", width: 390, height: 800 },
-  { name: "dark", colorScheme: "dark", width: 1360, height: 800 },
-  { name: "light", colorScheme: "light", width: 1360, height: 800 },
+  { name: "phone-dark", colorScheme: "dark", width: 390, height: 800 },
+  { name: "dark", colorScheme: "dark", width: 1280, height: 800 },
+  { name: "light", colorScheme: "light", width: 1280, height: 800 },
 ] as const;
 
 /** Test steps by name. Each builds on the state that the previous steps have left. */

@@ -8,6 +8,7 @@ import { deployShowcase, LEDGER, shop } from "./showcase.ts";
 
 const PATHS = [
   "alerts",
+  "alerts/history",
   "events",
   "stacks",
   "stacks/shop/source",
@@ -22,6 +23,13 @@ const PATHS = [
   "images",
   "secrets",
   "configs",
+  "backups",
+  "containers",
+  "registries",
+  "team",
+  "team/sessions",
+  "team/sso",
+  "account",
   "tokens",
   "nodes",
   "nodes/w1",
@@ -54,6 +62,8 @@ async function captureInteractions(ui: Dashboard) {
   await ui.button("Add node").click();
   await ui.sees("get-shoal.sh");
   await ui.capture("add-node");
+  await ui.button("Replace token").click();
+  await ui.capture("replace-token");
 
   await ui.visit("/deploy/shop");
   await ui.edit(shop("2.5").replace("ports:", "prots:"));
@@ -149,6 +159,16 @@ async function captureOperations(ui: Dashboard) {
   assert.doesNotMatch(await ctl("service", "inspect", "ledger_migrate"), /abandoned/);
 }
 
+/** Long names must not push the buttons of a route out of view. */
+async function captureLongRoute(ui: Dashboard) {
+  const host = "customer-documentation.staging.example.com";
+  const service = `{image: busybox, command: sleep 3600, x-shoal-ingress: "${host}:8080"}`;
+  await deploy("documentation-staging", `services: {static-frontend: ${service}}`, "--detach");
+  await ui.visit("/ingress");
+  await ui.sees(host, ui.card("Routes"));
+  await ui.capture("ingress-long-names");
+}
+
 const browser = await launchBrowser();
 try {
   const ui = await Dashboard.open(browser);
@@ -165,6 +185,7 @@ try {
   await captureMonth(ui);
   await captureReadme(ui);
   await captureOperations(ui);
+  await captureLongRoute(ui);
   assert.deepEqual(ui.errors, []);
 } finally {
   await browser.close();

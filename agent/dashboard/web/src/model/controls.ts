@@ -89,8 +89,8 @@ export const COMMANDS: Record<string, Target> = {
 };
 
 /**
- * Passages that name a flag, and their replacements. `*` is one word, which `$1` repeats. A flag
- * alone is never replaced, because a message may quote the output of another program.
+ * Passages that name a flag or a command, and their replacements. `*` is one word, which `$1` repeats.
+ * A flag alone is never replaced, because a message may quote the output of another program.
  */
 export const PASSAGES: Record<string, string> = {
   "with --domain HOST:PORT or --override-file FILE": "with a domain or an override file",
@@ -116,6 +116,7 @@ export const PASSAGES: Record<string, string> = {
   "repeat the command with --skip-jobs": "select Do not run jobs and migrations again",
   'run "ctl stack rollback * --skip-jobs"':
     "roll $1 back with Do not run jobs and migrations again",
+  'run "ctl stack deploy" again': "deploy it again",
   "and choose a revision with --to": "and choose a revision",
   "to its standby with --to *": "to its standby on $1",
   "recipients; name them with --to": "recipients",
@@ -187,6 +188,6 @@ export function controlOf(command: string): { target: Target; name: string } | u
 
 /** Replaces the passages of a message that name a flag for which the dashboard has a control. */
 export function withoutFlags(message: string): string {
-  if (!message.includes("--")) return message;
+  if (!/--|"ctl /.test(message)) return message;
   return PASSAGE_PATTERNS.reduce((text, [pattern, other]) => text.replace(pattern, other), message);
 }

@@ -13,7 +13,7 @@ import { Card } from "@/ui/Card";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { rangeQuery, type TimeBounds, toTimestamps, useTimeRange } from "@/ui/TimeRange";
-import { Time } from "@/ui/text";
+import { Message, Time } from "@/ui/text";
 import { LEAD_TIME_MS, LogsButton } from "@/views/logs/LogsButton";
 
 const TONES: Partial<Record<JobRunState, Tone>> = {
@@ -63,7 +63,7 @@ const ALERT_COLUMNS: Column<Alert>[] = [
     kind: "text",
     cell: ({ summary, detail }) => (
       <>
-        {capitalize(summary)}
+        <Message text={capitalize(summary)} />
         {detail && <small>{detail}</small>}
       </>
     ),

@@ -97,6 +97,7 @@ const COLUMNS: Column<RouteRow>[] = [
   { title: "Status", cell: (row) => <Badge {...routeStatus(row)} /> },
   {
     title: "Target",
+    kind: "text",
     cell: ({ route, service }) =>
       route?.redirect || (
         <Link href={paths.service(service)}>

@@ -21,6 +21,8 @@ function Snippet({ text }: { text: string }) {
   );
 }
 
+const reveal = (element: Element | null) => element?.scrollIntoView({ block: "center" });
+
 /** Shows what to run on a new host, and reports the nodes that join meanwhile. */
 export function AddNodeDialog() {
   const [role, setRole] = useState(NodeRole.WORKER);
@@ -90,10 +92,12 @@ export function AddNodeDialog() {
         ))}
         <Notices tone="bad" messages={[rotation.error]} />
         {isConfirming && (
-          <Notice tone="warning" title="Replace the join token?">
-            All copies of it stop working, also in scripts that set up new hosts. The nodes that
-            have joined are not affected.
-          </Notice>
+          <div ref={reveal}>
+            <Notice tone="warning" title="Replace the join token?">
+              All copies of it stop working, also in scripts that set up new hosts. The nodes that
+              have joined are not affected.
+            </Notice>
+          </div>
         )}
         <footer>
           <Button onClick={() => setConfirming(!isConfirming)}>
