@@ -3,5 +3,6 @@
 mod browser;
 mod catalog;
 mod control_panel;
+mod live_views;
 mod month;
 pub(crate) mod sessions;
