@@ -19,16 +19,27 @@ use tonic::transport::{Channel, Endpoint};
 /// Default number of workers. `SHOAL_BENCH_NODES` overrides it, in multiples of ten.
 const NODES: usize = 500;
 const TASKS_PER_NODE: usize = 20;
+/// Number of workers while every view is measured with 200 services and 1,000 tasks.
+const VIEW_NODES: usize = 20;
 /// Default number of log lines. `SHOAL_BENCH_LOG_LINES` overrides it.
 const LOG_LINES: &str = "1000000";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn measure() {
+    if let Some(lab) = BrowserLab::start(0) {
+        with_workers(&lab, VIEW_NODES, &["views"]);
+    }
+
     let Some(lab) = BrowserLab::start(0) else { return };
     let lines = std::env::var("SHOAL_BENCH_LOG_LINES");
     lab.run("benchmark.ts", &["logs", lines.as_deref().unwrap_or(LOG_LINES)]);
 
     let nodes = std::env::var("SHOAL_BENCH_NODES").map_or(NODES, |text| text.parse().unwrap());
+    with_workers(&lab, nodes, &["overview", &(nodes * TASKS_PER_NODE).to_string()]);
+}
+
+/// Runs a part of the benchmark script while `nodes` simulated workers are connected.
+fn with_workers(lab: &BrowserLab, nodes: usize, args: &[&str]) {
     let manager = &lab.cluster.managers[0];
     let token = manager.must(&["cluster", "join-token", "worker", "-q"]);
     let root = manager.must(&["cluster", "ca"]);
@@ -50,7 +61,7 @@ pub(crate) fn measure() {
             });
         });
         all_joined.blocking_recv().unwrap();
-        lab.run("benchmark.ts", &["overview", &(nodes * TASKS_PER_NODE).to_string()]);
+        lab.run("benchmark.ts", args);
     });
 }
 

@@ -9,8 +9,8 @@
 //! - `hostile`: the HTTP ingress under 1,000 hostile connections.
 //! - `retry`: how long requests through the HTTP ingress stall when a node is lost.
 //! - `address`: the failover of a floating address, compared with keepalived.
-//! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
-//! - `git`: a deploy through a webhook, and the polling of 100 unchanged stacks.
+//! - `dashboard`: each view with 1,000 tasks, idle requests, a million log lines, and 500 nodes.
+//! - `git`: a deploy through a webhook, a preview, a promotion, and the polling of 100 unchanged stacks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `mirror`: the failover of a mirrored volume, and pgbench compared with plain DRBD. Emulated.
 //! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.

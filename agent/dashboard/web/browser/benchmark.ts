@@ -1,14 +1,25 @@
-// Measures the dashboard. Usage: benchmark.ts logs LINES, or benchmark.ts overview TASKS.
+// Measures the dashboard. Usage: benchmark.ts logs LINES, overview TASKS, or views.
 
 import { appendFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { createToken, ctl, deploy } from "./cluster.ts";
 import { Dashboard, launchBrowser } from "./dashboard.ts";
+import { SAMPLE_CALLS, trackLoading } from "./view_text.ts";
 
 const RUNS = 5;
 const SERVICES_PER_STACK = 10;
 const REPLICAS = 20;
 const SETUP_TIMEOUT_MS = 300_000;
+const VIEW_SERVICES = 200;
+const VIEW_REPLICAS = 5;
+/** Longer than the intervals at which the open views poll samples. */
+const IDLE_MS = 60_000;
+const VIEWS = [
+  ...["/", "/alerts", "/events", "/stacks", "/stacks/s0", "/stacks/s0/revisions", "/deploy/s0"],
+  ...["/services", "/services/s0_web0", "/services/s0_web0/settings", "/nodes", "/nodes/node-0"],
+  ...["/ingress", "/networks", "/volumes", "/backups", "/secrets", "/configs", "/registries"],
+  ...["/team", "/tokens"],
+];
 
 function report(name: string, value: number, target = "") {
   console.log(`dashboard: ${name.padEnd(52)} ${value.toFixed(2).padStart(8)}  ${target}`);
@@ -67,20 +78,63 @@ async function measureLogs(ui: Dashboard, lines: number) {
   await ctl("stack", "rm", "logs");
 }
 
-async function measureOverview(ui: Dashboard, tasks: number) {
+function showsRunning(ui: Dashboard, tasks: number) {
+  return rendered(ui, ".tiles", `Tasks${tasks.toLocaleString("en")}All healthy`);
+}
+
+async function deployTasks(ui: Dashboard, tasks: number, replicas: number) {
   const service = {
     image: "busybox",
-    deploy: { replicas: REPLICAS, placement: { constraints: ["node.role==worker"] } },
+    deploy: { replicas, placement: { constraints: ["node.role==worker"] } },
   };
   const services = Object.fromEntries(
     Array.from({ length: SERVICES_PER_STACK }, (_, index) => [`web${index}`, service]),
   );
-  for (let stack = 0; stack < tasks / REPLICAS / SERVICES_PER_STACK; stack++) {
+  for (let stack = 0; stack < tasks / replicas / SERVICES_PER_STACK; stack++) {
     await deploy(`s${stack}`, JSON.stringify({ services }), "--detach", "--resolve-image", "never");
   }
-  const running = (count: number) =>
-    rendered(ui, ".tiles", `Tasks${count.toLocaleString("en")}All healthy`);
-  await running(tasks);
+  await showsRunning(ui, tasks);
+}
+
+/** Loads each view from its URL, and then counts the calls of all views while nothing changes. */
+async function measureViews(ui: Dashboard) {
+  await deployTasks(ui, VIEW_SERVICES * VIEW_REPLICAS, VIEW_REPLICAS);
+  const { origin } = new URL(ui.page.url());
+  const loaded = trackLoading(ui.page);
+  const times = new Map<string, number>();
+  for (const path of VIEWS) {
+    const seconds = await medianSeconds(async () => {
+      await ui.page.goto(origin + path, { waitUntil: "commit" });
+      await rendered(ui, "main h1", "");
+      await loaded();
+    });
+    console.log(`dashboard: ${path} loads in ${seconds.toFixed(2)} s`);
+    times.set(path, seconds);
+  }
+  report("slowest view with 200 services and 1,000 tasks, s", Math.max(...times.values()), "<= 1");
+
+  const context = ui.page.context();
+  for (const path of VIEWS) {
+    const tab = new Dashboard(await context.newPage());
+    await tab.page.goto(origin + path);
+    await tab.sees(/^Live$/);
+  }
+  await sleep(IDLE_MS / 4);
+  const calls: string[] = [];
+  context.on("request", (request) => calls.push(new URL(request.url()).pathname));
+  for (const page of context.pages()) page.on("websocket", (socket) => calls.push(socket.url()));
+  await sleep(IDLE_MS);
+
+  const others = calls.filter((call) => !SAMPLE_CALLS.test(call));
+  for (const call of new Set(others)) console.log(`dashboard: an idle view calls ${call}`);
+  const idle = `${VIEWS.length} idle views in a minute`;
+  report(`${idle}: usage samples, calls`, calls.length - others.length);
+  report(`${idle}: anything else, calls`, others.length, "0");
+}
+
+async function measureOverview(ui: Dashboard, tasks: number) {
+  await deployTasks(ui, tasks, REPLICAS);
+  const running = (count: number) => showsRunning(ui, count);
 
   const devtools = await ui.page.context().newCDPSession(ui.page);
   await devtools.send("Network.enable");
@@ -110,7 +164,8 @@ const browser = await launchBrowser();
 try {
   const ui = await Dashboard.open(browser);
   await ui.logIn(await createToken(`bench-${part}`, "admin"));
-  await (part === "logs" ? measureLogs : measureOverview)(ui, Number(size));
+  if (part === "views") await measureViews(ui);
+  else await (part === "logs" ? measureLogs : measureOverview)(ui, Number(size));
 } finally {
   await browser.close();
 }
