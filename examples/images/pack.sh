@@ -48,7 +48,7 @@ recipe() {
             packages=(prometheus) owner=65534 directories=(prometheus)
             files=(usr/bin/prom{etheus,tool} usr/share/{prometheus,javascript,nodejs,fonts-glyphicons}) ;;
         python)
-            packages=(python3 python3-psycopg2 python3-redis)
+            packages=(python3 python3-psycopg2 python3-redis tzdata)
             files=(usr/bin/python3* usr/lib/python3* usr/share/zoneinfo) ;;
         redis)
             packages=(redis-server) owner=999 directories=(data)
