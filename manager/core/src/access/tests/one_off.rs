@@ -87,7 +87,8 @@ fn service_without_networks_does_not_get_the_bridge() {
 
 #[test]
 fn request_may_have_only_the_settings_of_an_exec() {
-    let cases: [(fn(&mut ContainerConfig), &str); 12] = [
+    type Edit = fn(&mut ContainerConfig);
+    let cases: [(Edit, &str); 12] = [
         (|config| config.service_name = "b_web".into(), "deployer role for stack b"),
         (|config| config.auto_remove = false, "without --rm"),
         (|config| config.service_id = "other".into(), "setting service_id"),

@@ -122,7 +122,8 @@ fn previews_follow_the_listings() {
 
 #[test]
 fn only_a_complete_listing_or_a_decision_removes_a_preview() {
-    let cases: [(fn(&mut Site), &str); 7] = [
+    type Event = fn(&mut Site);
+    let cases: [(Event, &str); 7] = [
         (|site| site.list(None), "a@1"),
         (|site| site.list(Some(&GitRefs::new())), "a@1"),
         (|site| site.cluster.now += Duration::from_secs(6 * 24 * 3600), "a@1"),

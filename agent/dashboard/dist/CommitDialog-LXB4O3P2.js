@@ -1,1 +1,0 @@
-import{e as o}from"/assets/chunk-KAWGIUFW.js";import"/assets/chunk-XCLZ2TRA.js";import"/assets/chunk-UJTAVH5X.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-6DLB6LJ7.js";import"/assets/chunk-KAWM5NW2.js";import"/assets/chunk-K6PHI3H3.js";export{o as CommitDialog};
