@@ -42,7 +42,7 @@ pub struct Template<'a> {
 #[derive(Debug)]
 struct Reference<'a> {
     name: &'a str,
-    /// What follows the name in the braces, such as `:-default`.
+    /// The text after the name inside the braces, such as `:-default`.
     operator: &'a str,
     /// The literal text up to the next reference.
     suffix: String,
