@@ -28,8 +28,9 @@ use shoal_proto::v1::{
     NodeMembership, StatusUpdate, TrafficReport, TrafficWatch, agent_message,
 };
 use shoal_spawn::sync::Mutex;
+use shoal_spawn::timer;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::Interval;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -37,7 +38,7 @@ use tonic::{Status, Streaming};
 use self::assignment_queue::{AppliedSequence, AssignmentQueue};
 use self::connection::Connection;
 use self::inventory::InventoryWatcher;
-use self::takeover::Contact;
+use self::takeover::{Contact, Election};
 use crate::cluster::is_removed;
 use crate::cluster::managers::{Managers, SessionCounters};
 use crate::cluster::membership::NodeDir;
@@ -82,7 +83,7 @@ pub(crate) async fn run(
     credentials: &Credentials,
     dir: &NodeDir,
 ) {
-    let mut backoff = Backoff { retry: MIN_RETRY_DELAY, logged: BTreeSet::new() };
+    let mut backoff = Backoff::new();
     // Limit consecutive redirects, which may point to a manager that has just lost leadership.
     let mut redirects = 0;
     let mut tries = 0;
@@ -119,7 +120,7 @@ pub(crate) async fn run(
         tries = 0;
         let max_delay =
             if managers.is_removed() { MAX_RETRY_DELAY_REMOVED } else { MAX_RETRY_DELAY };
-        tokio::time::sleep(backoff.retry).await;
+        backoff.wait().await;
         backoff.retry = doubled(backoff.retry, 1, max_delay);
     }
 }
@@ -128,12 +129,28 @@ pub(crate) async fn run(
 struct Backoff {
     retry: Duration,
     logged: BTreeSet<String>,
+    /// The last manager of this round that knew no leader.
+    election: Option<Election>,
 }
 
 impl Backoff {
+    fn new() -> Self {
+        Self { retry: MIN_RETRY_DELAY, logged: BTreeSet::new(), election: None }
+    }
+
+    /// Waits for the retry delay, or until the managers have elected a leader.
+    async fn wait(&mut self) {
+        match self.election.take() {
+            Some(election) => {
+                let _ = tokio::time::timeout(self.retry, election.until_won()).await;
+            }
+            None => tokio::time::sleep(self.retry).await,
+        }
+    }
+
     /// Resets the state after a manager has accepted the session.
     fn reset(&mut self) {
-        *self = Self { retry: MIN_RETRY_DELAY, logged: BTreeSet::new() };
+        *self = Self::new();
     }
 
     /// Remembers `error`, and returns whether it is new since the last session.
@@ -209,6 +226,7 @@ async fn run_session(
             inbox.received.known()
         }
         Ok(leader) if leader.address.is_empty() => {
+            backoff.election = Some(Election { connection, response: leader });
             bail!("the manager at {} is not the leader, and no leader is known", contact.address)
         }
         Ok(leader) => {
@@ -259,7 +277,7 @@ async fn run_session(
         renewed,
         logs: logs::Publishers::new(node.clone(), connection.endpoint.clone()),
         traffic: traffic::reports(node, TrafficWatch::default()),
-        heartbeat: heartbeat_timer(HEARTBEAT_INTERVAL),
+        heartbeat: timer::interval(HEARTBEAT_INTERVAL),
         acked_heartbeat: None,
         cluster_protocol: None,
     };
@@ -393,7 +411,7 @@ impl Session<'_> {
                 self.managers.try_last(&self.contact.address);
                 if let Some(period) = &welcome.heartbeat_period {
                     self.heartbeat =
-                        heartbeat_timer(std_duration(period).max(MIN_HEARTBEAT_INTERVAL));
+                        timer::interval(std_duration(period).max(MIN_HEARTBEAT_INTERVAL));
                 }
             }
             Some(Message::Assignments(assignments)) => {
@@ -428,12 +446,6 @@ impl Session<'_> {
         }
         Ok(None)
     }
-}
-
-fn heartbeat_timer(period: Duration) -> Interval {
-    let mut timer = tokio::time::interval(period);
-    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    timer
 }
 
 /// Updates the inventory of volumes. Gives up after [`RESCAN_TIMEOUT`], because a node whose disk

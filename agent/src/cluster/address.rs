@@ -77,7 +77,7 @@ pub(crate) fn advertise(config: &Config, listen: SocketAddr) -> watch::Receiver<
 /// default route alone, as when a VPN connects, does not move the node.
 async fn follow_host(mut current: SocketAddr, sender: watch::Sender<String>) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep_until(shoal_spawn::timer::next_tick(CHECK_INTERVAL)).await;
         let Some(ip) = outbound_address().filter(|ip| *ip != current.ip()) else { continue };
         let is_lost = || source_address(current.ip(), current.ip()).is_none();
         if current.ip().is_loopback() || is_lost() {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use shoal_engine::{
@@ -12,6 +13,7 @@ use shoal_engine::{
 use shoal_manager::NodeInfo;
 use shoal_network::{Engine, EngineConfig};
 use shoal_runtime::{Runtime, RuntimeConfig};
+use shoal_spawn::timer;
 use tokio::sync::watch;
 
 use super::{INGRESS_DIR, REGISTRY_SOCKET};
@@ -22,6 +24,11 @@ use crate::config::Config;
 use crate::git_runner::LocalGitRunner;
 use crate::host::identity::Identity;
 use crate::host::{self, data_version, dir_lock, private_dirs};
+
+/// Interval between searches for new binfmt_misc rules, of which the kernel sends no notification.
+const EMULATOR_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between checks of the sysctl limits that all containers share.
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Checks and migrates the data directory, and prepares the host. Returns the locks of the data
 /// directory and of the run directory.
@@ -105,9 +112,17 @@ pub(super) fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
 /// Periodically protects binfmt emulators, which can be installed while containers run, and raises
 /// sysctl limits that were lowered again.
 async fn watch_kernel_settings() {
-    while shoal_spawn::blocking(shoal_runtime::protect_emulators).await.is_ok() {
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        host::raise_sysctl_limits();
+    let mut emulators = timer::interval(EMULATOR_CHECK_INTERVAL);
+    let mut limits = timer::interval(LIMIT_CHECK_INTERVAL);
+    loop {
+        tokio::select! {
+            _ = emulators.tick() => {
+                if shoal_spawn::blocking(shoal_runtime::protect_emulators).await.is_err() {
+                    return;
+                }
+            }
+            _ = limits.tick() => host::raise_sysctl_limits(),
+        }
     }
 }
 

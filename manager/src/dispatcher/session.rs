@@ -103,7 +103,7 @@ async fn receive(
     mut inbound: Streaming<AgentMessage>,
     heartbeat: &watch::Sender<Option<u64>>,
 ) {
-    let mut check = tokio::time::interval(SESSION_CHECK_INTERVAL);
+    let mut check = shoal_spawn::timer::interval(SESSION_CHECK_INTERVAL);
     let mut read_allowance = Allowance::default();
     let mut log_services = Vec::new();
 

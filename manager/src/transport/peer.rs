@@ -116,7 +116,7 @@ fn discard_queued(inbox: &mut mpsc::Receiver<Outgoing>, peers: &Peers) {
 /// which would accept the stream and discard the messages.
 async fn moved_from(address: &str, to: u64, peers: &Peers) {
     while peers.address(to).is_none_or(|current| current == address) {
-        tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        tokio::time::sleep_until(shoal_spawn::timer::next_tick(IDLE_CHECK_INTERVAL)).await;
     }
 }
 

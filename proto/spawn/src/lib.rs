@@ -1,5 +1,5 @@
 //! Starts tokio tasks without compiling tokio's task machinery again for each call site
-//! (docs/internals/compiling.md#generic-code), and shares state between tasks.
+//! (docs/internals/compiling.md#generic-code), shares state between tasks, and aligns their timers.
 //! It may depend on `shoal-proto` and `shoal-lock` only.
 //!
 //! These functions box their work. Where a task starts for each proxied request or packet, call
@@ -7,6 +7,7 @@
 
 mod opaque_arc;
 pub mod sync;
+pub mod timer;
 
 use std::any::Any;
 use std::marker::PhantomData;

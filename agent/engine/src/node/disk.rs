@@ -11,6 +11,7 @@ use shoal_image::{ImageExpiry, ImageStore};
 use shoal_proto::v1::{Finding, HostCheck, NodeCondition, RemedyKind, UnschedulableReason};
 use shoal_proto::{ByteSize, advice};
 use shoal_spawn::sync::Modify as _;
+use shoal_spawn::timer;
 
 use super::Node;
 
@@ -34,7 +35,7 @@ const WARNING_RESET_PERCENT: u64 = 88;
 
 /// Updates the node's unschedulable reason from the state of the disk. Never returns.
 pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)) {
-    let mut check = tokio::time::interval(CHECK_INTERVAL);
+    let mut check = timer::interval(CHECK_INTERVAL);
     loop {
         check.tick().await;
         update_warning(node);
@@ -143,8 +144,7 @@ fn high_usage(dir: &Path, limit: u64) -> Option<String> {
 
 /// Removes expired images, and evicts unused images before the disk fills up. Never returns.
 pub(crate) async fn evict_images(images: &ImageStore) {
-    let mut check = tokio::time::interval(CHECK_INTERVAL);
-    check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut check = timer::interval(CHECK_INTERVAL);
     let mut expiry = ImageExpiry::new(images);
     loop {
         check.tick().await;

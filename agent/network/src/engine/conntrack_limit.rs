@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use shoal_spawn::timer::next_tick;
+use tokio::time::{Instant, sleep_until};
 
 use crate::engine::Engine;
-use crate::kernel::conntrack::TableUsage;
+use crate::kernel::conntrack::{TableUsage, UsageReader};
 
 /// Interval between checks of conntrack table usage.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,14 +24,15 @@ const MIN_SHARE_DIVISOR: usize = 64;
 
 /// Monitors conntrack usage and limits the heaviest users. Never returns.
 pub(crate) async fn run(engine: Engine) {
+    let mut table = UsageReader::default();
     let mut under_pressure = false;
     let mut next_count = Instant::now();
     loop {
         if !under_pressure {
             engine.until_in_use().await;
         }
-        sleep(POLL_INTERVAL).await;
-        let Some(TableUsage { used, size }) = TableUsage::read() else { continue };
+        sleep_until(next_tick(POLL_INTERVAL)).await;
+        let Some(TableUsage { used, size }) = table.read() else { continue };
 
         // Hysteresis: start limiting at 75% usage and stop at 50%.
         let was_under_pressure = under_pressure;
@@ -66,7 +68,7 @@ pub(crate) async fn run(engine: Engine) {
         }
 
         // The table may have grown during counting.
-        let used = TableUsage::read().map_or(used, |table| table.used);
+        let used = table.read().map_or(used, |now| now.used);
         let eviction_threshold = size / 8 * 7;
         engine.evict_flows(used.saturating_sub(eviction_threshold)).await;
         next_count = Instant::now() + begin.elapsed() * PAUSE_FACTOR;

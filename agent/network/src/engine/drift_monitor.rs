@@ -18,8 +18,7 @@ pub(crate) async fn run(engine: Engine) {
 }
 
 async fn repeat<F: Future<Output = ()>>(pass: impl Fn() -> F) {
-    let mut ticks = tokio::time::interval(REPAIR_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = shoal_spawn::timer::interval(REPAIR_INTERVAL);
     loop {
         ticks.tick().await;
         pass().await;

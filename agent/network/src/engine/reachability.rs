@@ -21,9 +21,10 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use shoal_spawn::timer::next_tick;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use crate::engine::Engine;
 use crate::model::desired::Peer;
@@ -156,7 +157,10 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
         if now.is_empty() {
             // The sender stays alive because this task holds the engine.
             let _ = peers.changed().await;
+        } else if responded.len() == probed.len() {
+            let _ = timeout_at(next_tick(PROBE_INTERVAL), peers.changed()).await;
         } else {
+            // Pause in full, so that a brief outage cannot fail several rounds.
             let _ = timeout(PROBE_INTERVAL, peers.changed()).await;
         }
     }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use rtnetlink::Handle;
 use serde::{Deserialize, Serialize};
+use shoal_spawn::timer::next_tick;
+use tokio::time::{sleep, timeout_at};
 
 use super::{Engine, Shared};
 use crate::endpoint::veth::{self, Interface};
@@ -34,11 +36,13 @@ pub(super) async fn run(engine: Engine, events: AddressEvents) {
     let mut vips = VipIndex::default();
     loop {
         engine.until_in_use().await;
-        let _ = tokio::time::timeout(MAX_UPDATE_INTERVAL, events.changed()).await;
+        let has_event = timeout_at(next_tick(MAX_UPDATE_INTERVAL), events.changed()).await.is_ok();
         if let Err(error) = engine.update_switch(&mut strict, &mut vips).await {
             tracing::warn!(%error, "cannot update floating addresses");
         }
-        tokio::time::sleep(MIN_UPDATE_INTERVAL).await;
+        if has_event {
+            sleep(MIN_UPDATE_INTERVAL).await;
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! Netlink client for the conntrack table. Messages are defined in
 //! linux/netfilter/nfnetlink_conntrack.h.
 
+use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::FileExt as _;
 
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_DUMP, Nla};
 use netlink_packet_netfilter::NetfilterMessageInner;
@@ -122,14 +124,30 @@ pub(crate) struct TableUsage {
 impl TableUsage {
     /// Reads the current usage. Returns `None` if conntrack is not loaded.
     pub(crate) fn read() -> Option<Self> {
-        let read = |name: &str| {
-            let text = shoal_files::kernel_file::read_lossy(format!(
-                "/proc/sys/net/netfilter/nf_conntrack_{name}"
-            ));
-            text.trim().parse().ok()
-        };
-        Some(Self { used: read("count")?, size: read("max")? })
+        UsageReader::default().read()
     }
+}
+
+/// Reads the [`TableUsage`] repeatedly, from files that stay open.
+#[derive(Default)]
+pub(crate) struct UsageReader(Option<(File, File)>);
+
+impl UsageReader {
+    /// Reads the current usage. Returns `None` if conntrack is not loaded.
+    pub(crate) fn read(&mut self) -> Option<TableUsage> {
+        let open = |name| File::open(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok();
+        // After an error the files are opened again, because the module may have been reloaded.
+        let (count, max) = self.0.take().or_else(|| open("count").zip(open("max")))?;
+        let usage = TableUsage { used: read_number(&count)?, size: read_number(&max)? };
+        self.0 = Some((count, max));
+        Some(usage)
+    }
+}
+
+fn read_number(file: &File) -> Option<usize> {
+    let mut text = [0; 32];
+    let length = file.read_at(&mut text, 0).ok()?;
+    str::from_utf8(&text[..length]).ok()?.trim().parse().ok()
 }
 
 /// Builds a filtered dump request from untyped attributes. `ConntrackAttribute::Other` would drop
