@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Applied, Engine, Shared};
 use crate::error::NetworkError;
 use crate::kernel::route_events::RouteEvents;
-use crate::kernel::sysctl::{self, Settings};
+use crate::kernel::sysctl::{self, ReportedValues, Settings};
 use crate::model::firewall::Family;
 use crate::model::switch_port::{Port, Ports};
 
@@ -62,8 +62,9 @@ impl Engine {
         }
 
         raise_neighbor_limits();
+        let current = ReportedValues::dump(&self.shared.netlink).await;
         let ports = self.shared.switch_state.lock().await.get().ports.clone();
-        let finding = self.repair_interfaces(&ports).err().map(|error| {
+        let finding = self.repair_interfaces(&ports, &current).err().map(|error| {
             let problem = format!("cannot restore a sysctl that containers need: {error}");
             HostCheck::Network.error(problem, "make /proc/sys/net writable for the agent")
         });
@@ -72,19 +73,23 @@ impl Engine {
         applied.sysctls.schedule_next(begin);
     }
 
-    fn repair_interfaces(&self, ports: &Ports) -> Result<(), NetworkError> {
+    fn repair_interfaces(
+        &self,
+        ports: &Ports,
+        current: &ReportedValues,
+    ) -> Result<(), NetworkError> {
         let Shared { names, config, .. } = &*self.shared;
         let mut repaired = Vec::new();
         for device in sysctl::devices(Family::V4) {
             if device == names.overlay() {
-                repaired.extend(Settings::of_overlay(&device).repair()?);
+                repaired.extend(Settings::of_overlay(&device).repair(current)?);
             } else if names.is_veth(&device) {
                 let has_verified_source = ports.get(&device).is_some_and(Port::has_verified_source);
                 // Not logged, because udev causes this for every container on most hosts.
-                Settings::of_veth(&device, has_verified_source).repair()?;
+                Settings::of_veth(&device, has_verified_source).repair(current)?;
             }
         }
-        repaired.extend(sysctl::reverted_accept_ra(&config.state_dir).repair()?);
+        repaired.extend(sysctl::reverted_accept_ra(&config.state_dir).repair(current)?);
         if !repaired.is_empty() {
             tracing::info!(?repaired, "restored sysctls that were changed externally");
         }

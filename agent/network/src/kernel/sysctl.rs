@@ -1,10 +1,15 @@
 //! Network sysctls that containers require.
 
+mod reported;
+
 use std::fs;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use shoal_files::kernel_file::read_lossy;
+
+pub(crate) use self::reported::ReportedValues;
 use crate::error::NetworkError;
 use crate::model::firewall::Family;
 
@@ -38,7 +43,12 @@ fn conf(family: Family) -> &'static Path {
 }
 
 fn read(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_default().trim().to_owned()
+    read_lossy(path).trim().to_owned()
+}
+
+/// Returns the file of an interface's sysctl. `dir` is relative to `net`, such as `ipv4/conf`.
+fn device_path(dir: &str, device: &str, key: &str) -> PathBuf {
+    PathBuf::from(format!("/proc/sys/net/{dir}/{device}/{key}"))
 }
 
 /// Returns the ports excluded from automatic assignment (`ip_local_reserved_ports`).
@@ -250,9 +260,7 @@ impl Settings {
         let has_ipv6 = Path::new(IPV6).join(name).exists();
         let all =
             specific.iter().chain(&shared).filter(|setting| has_ipv6 || setting.0 != "ipv6/conf");
-        let path =
-            |dir: &str, key: &str| PathBuf::from(format!("/proc/sys/net/{dir}/{name}/{key}"));
-        Self(all.map(|(dir, key, value)| (path(dir, key), *value)).collect())
+        Self(all.map(|(dir, key, value)| (device_path(dir, name, key), *value)).collect())
     }
 
     /// Writes all values.
@@ -261,9 +269,10 @@ impl Settings {
     }
 
     /// Writes the values that differ, and returns their files. The interface may be gone.
-    pub(crate) fn repair(self) -> Result<Vec<PathBuf>, NetworkError> {
+    pub(crate) fn repair(self, current: &ReportedValues) -> Result<Vec<PathBuf>, NetworkError> {
         let mut repaired = Vec::new();
-        for (path, value) in self.0.into_iter().filter(|(path, value)| read(path) != *value) {
+        for (path, value) in self.0.into_iter().filter(|(path, value)| current.get(path) != *value)
+        {
             match write(&path, value) {
                 Ok(()) => repaired.push(path),
                 Err(error) if path.exists() => return Err(error),
