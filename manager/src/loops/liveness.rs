@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_core::ingress::floating_address;
 use shoal_core::node;
 use shoal_core::rules::node_shutdown;
 use shoal_core::rules::settings::Settings;
@@ -16,6 +17,8 @@ use crate::raft::ProposeError;
 
 /// Interval between heartbeat timeout checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The same interval while no timeout is near. It is less than half of the shortest timeout.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How much later than the managers the other hosts may finish booting.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// A node's failure is logged under the same target as its sessions.
@@ -95,7 +98,16 @@ impl Loop for LivenessLoop {
         for old in known.filter(|node| node.status.state() == NodeState::Down) {
             node::record_changes(old, node::marked_ready(old, context.now), context, &mut changes);
         }
-        Step::new(changes, Some(now.uptime + CHECK_INTERVAL))
+
+        // Floating addresses have shorter timeouts, and measure a silence up to the last check.
+        let is_recent = |id| {
+            let contact = liveness.lock().contact(id);
+            contact.is_some_and(|contact| contact.silence < timeout(id) / 2)
+        };
+        let is_idle =
+            floating_address::all(store).is_empty() && awaited_nodes(store).all(is_recent);
+        let interval = if is_idle { IDLE_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        Step::new(changes, Some(now.uptime + interval))
     }
 
     fn is_trivial(&self) -> bool {

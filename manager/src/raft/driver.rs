@@ -14,6 +14,8 @@ use super::{LastActivity, ProposeError};
 const MAX_BATCH: usize = 4096;
 /// Retry interval after a failed log write.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum time for which the thread sleeps through ticks. Far less than what counts as a stall.
+const MAX_QUIET_TIME: Duration = Duration::from_millis(200);
 
 pub(super) enum DriverMessage {
     Do(Command),
@@ -62,13 +64,23 @@ impl Driver {
 
     fn serve(&mut self) {
         let mut next_tick = Instant::now() + self.tick;
+        let mut is_punctual = true;
         while self.stopping.is_empty() {
-            let wait = next_tick.saturating_duration_since(Instant::now());
-            if !self.handle_messages(wait) {
+            // A busy or starved thread takes each tick singly. Its clock then slows down, which
+            // keeps an overloaded cluster from holding elections.
+            let is_idle = is_punctual && Instant::now() < next_tick;
+            let quiet_ticks = if is_idle { self.quiet_ticks() } else { 0 };
+            let wake_at = next_tick + self.tick * quiet_ticks;
+            let received =
+                self.inbox.recv_timeout(wake_at.saturating_duration_since(Instant::now()));
+
+            next_tick = self.catch_up(next_tick, quiet_ticks);
+            if !self.handle_received(received) {
                 return;
             }
 
             if Instant::now() >= next_tick {
+                is_punctual = next_tick.elapsed() < self.tick;
                 self.member.tick();
                 next_tick = Instant::now() + self.tick;
             }
@@ -80,10 +92,35 @@ impl Driver {
         self.member.fail_pending(&ProposeError::Stopped);
     }
 
-    /// Waits at most `timeout` for a message, and handles it with those that are queued behind it.
-    /// Returns `false` if the inbox is closed.
-    fn handle_messages(&mut self, timeout: Duration) -> bool {
-        match self.inbox.recv_timeout(timeout) {
+    /// Returns the number of ticks for which the thread need not wake up.
+    fn quiet_ticks(&self) -> u32 {
+        let limit = MAX_QUIET_TIME.div_duration_f64(self.tick) as u32;
+        u32::try_from(self.member.quiet_ticks()).map_or(limit, |ticks| ticks.min(limit))
+    }
+
+    /// Applies those of the `quiet_ticks` from `next_tick` on that the thread has slept through.
+    /// Returns the time of the tick after them.
+    fn catch_up(&mut self, mut next_tick: Instant, quiet_ticks: u32) -> Instant {
+        let now = Instant::now();
+        for _ in 0..quiet_ticks {
+            if now < next_tick {
+                break;
+            }
+            self.member.tick();
+            next_tick += self.tick;
+        }
+
+        // The sleep must not count toward a stall, unless it was one.
+        if quiet_ticks > 0 && !self.activity.is_stalled() {
+            self.activity.touch();
+        }
+        next_tick
+    }
+
+    /// Handles a message with those that are queued behind it. Returns `false` if the inbox is
+    /// closed.
+    fn handle_received(&mut self, received: Result<DriverMessage, RecvTimeoutError>) -> bool {
+        match received {
             Ok(message) => self.handle(message),
             Err(RecvTimeoutError::Timeout) => return true,
             Err(RecvTimeoutError::Disconnected) => return false,
@@ -139,7 +176,8 @@ impl Driver {
     fn wait_for_retry(&mut self) -> bool {
         let until = Instant::now() + RETRY_INTERVAL;
         while let Some(left) = until.checked_duration_since(Instant::now()) {
-            if !self.handle_messages(left) || !self.stopping.is_empty() {
+            let received = self.inbox.recv_timeout(left);
+            if !self.handle_received(received) || !self.stopping.is_empty() {
                 return false;
             }
         }

@@ -138,6 +138,24 @@ impl Member {
         }
     }
 
+    /// Returns how many of the next ticks would only advance the clock: they send no heartbeat,
+    /// check no quorum and start no election. A follower counts only those until a heartbeat is due.
+    pub(super) fn quiet_ticks(&self) -> usize {
+        let raft = &self.node.raft;
+        let RaftConfig { heartbeat_ticks, election_ticks, .. } = self.config;
+        match raft.state {
+            StateRole::Leader => {
+                let until_heartbeat = heartbeat_ticks.saturating_sub(raft.heartbeat_elapsed());
+                let until_quorum_check = election_ticks.saturating_sub(raft.election_elapsed);
+                until_heartbeat.min(until_quorum_check).saturating_sub(1)
+            }
+            StateRole::Follower if raft.leader_id != 0 => {
+                heartbeat_ticks.saturating_sub(raft.election_elapsed)
+            }
+            StateRole::Follower | StateRole::PreCandidate | StateRole::Candidate => 0,
+        }
+    }
+
     /// Processes the effects of all commands and ticks since the last call: persists entries, sends
     /// messages, applies commits and replies to callers.
     ///

@@ -138,6 +138,26 @@ struct Batch {
     store: Store,
 }
 
+#[test]
+fn leaders_quiet_ticks_end_before_each_heartbeat_and_quorum_check() {
+    let scratch = Scratch::new();
+    // With these periods, a quorum check falls between two heartbeats.
+    let config = RaftConfig { heartbeat_ticks: 4, election_ticks: 10, ..scratch.config() };
+    let (mut member, _) = Member::open(config, Box::new(drop), Box::new(random::bits)).unwrap();
+    member.process_ready().unwrap();
+
+    let mut ticks = 0;
+    let wakeups = [(); 7].map(|()| {
+        for _ in 0..=member.quiet_ticks() {
+            member.tick();
+            ticks += 1;
+        }
+        member.process_ready().unwrap();
+        ticks
+    });
+    assert_eq!(wakeups, [4, 8, 10, 12, 16, 20, 24]);
+}
+
 #[tokio::test]
 async fn restart_preserves_acknowledged_writes() {
     let scratch = Scratch::new();
