@@ -1,5 +1,6 @@
 //! Decides when to leave a manager that is reachable but silent. Reconnecting would only add to a
-//! slow leader's work, so the node stays until another manager reports a successor.
+//! slow leader's work, so the node stays until another manager reports a successor. A node
+//! without a session learns of a new leader in the same way.
 
 use std::time::Duration;
 
@@ -103,6 +104,28 @@ impl Contact {
         let address = if leader.is_leader { other } else { leader.address.as_str() };
         let is_later = (leader.epoch, leader.term) > *self.term.borrow();
         (is_later && !address.is_empty() && address != self.address).then(|| address.to_owned())
+    }
+}
+
+/// A manager that knows no leader.
+pub(super) struct Election {
+    pub(super) connection: Connection,
+    /// The manager's last response.
+    pub(super) response: FindLeaderResponse,
+}
+
+impl Election {
+    /// Waits until the manager knows a leader. Never returns if the manager fails.
+    pub(super) async fn until_won(self) {
+        let mut previous = self.response;
+        while let Ok(leader) = self.connection.find_leader(Some(previous)).await {
+            if leader.is_leader || !leader.address.is_empty() {
+                return;
+            }
+            previous = leader;
+            sleep(QUERY_INTERVAL).await;
+        }
+        std::future::pending().await
     }
 }
 
