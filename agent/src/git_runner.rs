@@ -107,6 +107,7 @@ impl GitRunner for LocalGitRunner {
 
         let (preview_host, preview_url) =
             job.preview.map(|preview| (preview.host, preview.url)).unwrap_or_default();
+        log.unmask_hosts(&[preview_host.clone(), preview_url.clone()]);
         let additions = Additions {
             preview_host,
             preview_url,

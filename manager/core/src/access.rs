@@ -50,6 +50,7 @@ pub use grant::{Grant, GrantError, GrantKind};
 pub(crate) use image_reader::{limit_loader_images, service_image_limits, task_image_limits};
 pub(crate) use missing::missing_grants;
 pub use redact::Redaction;
+pub use redact::masks::Masks;
 pub use request::{RequestError, Visibility};
 pub use scope::StackScope;
 pub use unused::unused_grants;

@@ -1,8 +1,8 @@
 //! The bounded log of a sync, in the leader's memory.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
+use shoal_core::access::Masks;
 use shoal_core::git_source::machine::{GitError, JobResult};
 use shoal_lock::Mutex;
 use shoal_proto::v1::{GitCommit, GitSecrets};
@@ -12,10 +12,9 @@ const MAX_LOG_BYTES: usize = 256 << 10;
 /// Size in bytes of the end of the log, which is stored with the source.
 const MAX_STORED_BYTES: usize = 32 << 10;
 const MAX_LINE_CHARS: usize = 2000;
-/// Shorter values, such as `true` or a port, would match ordinary output.
-const MIN_MASKED_BYTES: usize = 6;
 /// Limits the work for each line of output. The longest values are masked.
 const MAX_MASKS: usize = 1000;
+const MASK: &str = "***";
 const OMISSION: &str = "(earlier lines omitted)\n";
 
 /// Collects the output of a sync. Clones share their state.
@@ -30,21 +29,9 @@ struct State {
     commit: Option<GitCommit>,
     inputs: String,
     /// The lines of the token and of the secret files.
-    secrets: Vec<String>,
+    secrets: Masks,
     /// The lines of the variables.
-    variables: Vec<String>,
-}
-
-fn masks<'a>(values: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let lines = values.flat_map(str::lines).map(str::trim);
-    let mut masks: Vec<_> = lines.filter(|line| line.len() >= MIN_MASKED_BYTES).collect();
-    masks.sort_by_key(|mask| Reverse(mask.len()));
-    masks.into_iter().take(MAX_MASKS).map(str::to_owned).collect()
-}
-
-fn masked(text: &str, masks: &[String]) -> String {
-    let found = masks.iter().filter(|mask| text.contains(mask.as_str()));
-    found.fold(text.to_owned(), |text, mask| text.replace(mask.as_str(), "***"))
+    variables: Masks,
 }
 
 impl State {
@@ -70,13 +57,9 @@ impl State {
 impl SyncLog {
     /// Creates a log that masks the values in `secrets`.
     pub(super) fn new(secrets: &GitSecrets) -> Self {
-        let files = secrets.files.values().filter_map(|data| std::str::from_utf8(data).ok());
-        // A secret file may be an env file, whose values appear without their names.
-        let values = files.clone().flat_map(str::lines).filter_map(|line| line.split_once('='));
-        let values = values.map(|(_, value)| value.trim_matches(['"', '\'']));
         Self(Arc::new(Mutex::new(State {
-            secrets: masks(files.chain([secrets.token.as_str()])),
-            variables: masks(secrets.variables.values().map(String::as_str).chain(values)),
+            secrets: Masks::of_credentials(secrets).longest(MAX_MASKS),
+            variables: Masks::of_variables(secrets).longest(MAX_MASKS),
             ..State::default()
         })))
     }
@@ -84,15 +67,17 @@ impl SyncLog {
     /// Appends one or more whole lines.
     pub fn line(&self, text: &str) {
         let mut state = self.0.lock();
-        let text = masked(&masked(text, &state.secrets), &state.variables);
+        let text = state.variables.apply(&state.secrets.apply(text, MASK), MASK);
         state.append(&text);
     }
 
-    /// Stops masking the variables that are part of the host names of a deployed commit. Every role
-    /// can see a host name, so a mask in it would only show where a variable is used.
+    /// Stops masking the variables that are part of the stack's host names or URLs. Every role can see
+    /// a host name, so a mask in it would only show where a variable is used.
     pub fn unmask_hosts(&self, hosts: &[String]) {
-        let is_public = |value: &String| hosts.iter().any(|host| host.contains(value.as_str()));
-        self.0.lock().variables.retain(|value| !is_public(value));
+        let mut state = self.0.lock();
+        for host in hosts {
+            state.variables.unmask(host);
+        }
     }
 
     /// Records the details of the fetched commit.
@@ -120,7 +105,7 @@ impl SyncLog {
     pub(super) fn finish(&self, mut error: Option<GitError>) -> JobResult {
         let mut state = self.0.lock();
         if let Some(GitError::Transient(text) | GitError::Permanent(text)) = &mut error {
-            *text = masked(text, &state.secrets);
+            *text = state.secrets.apply(text, MASK);
             state.append(&format!("error: {text}"));
         }
         let start = state.start_of_last(MAX_STORED_BYTES);
@@ -147,14 +132,18 @@ mod tests {
 
     #[test]
     fn shows_host_names_but_not_the_values_that_contain_them() {
-        let variables = [("DOMAIN", "shop.test"), ("URL", "https://key@pr-2.shop.test")];
+        let variables = [
+            ("DOMAIN", "shop.test"),
+            ("URL", "https://key@pr-2.shop.test"),
+            ("ORIGIN", "https://pr-2.shop.test"),
+        ];
         let log = SyncLog::new(&GitSecrets {
             variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             ..GitSecrets::default()
         });
-        log.unmask_hosts(&["pr-2.shop.test".to_owned()]);
-        log.line("pr-2.shop.test https://key@pr-2.shop.test");
-        assert_eq!(log.read(&mut 0), "pr-2.shop.test ***\n");
+        log.unmask_hosts(&["https://pr-2.shop.test".to_owned()]);
+        log.line("https://pr-2.shop.test https://key@pr-2.shop.test");
+        assert_eq!(log.read(&mut 0), "https://pr-2.shop.test ***\n");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! contain such fields are parsed.
 
 mod excerpt;
+pub(super) mod masks;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

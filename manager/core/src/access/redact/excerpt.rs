@@ -5,19 +5,16 @@
 //! quotes values, and then the line of the file. Viewers get the location, and the message without
 //! its quotations and without the values that the source stores.
 
-use std::cmp::Reverse;
-
 use prost::{DecodeError, Message};
-use shoal_proto::v1::{self, GitMissingInputs, GitSecrets, GitSourceState, GitSync};
+use shoal_proto::v1::{self, GitMissingInputs, GitSourceState, GitSync};
 
+use super::masks::Masks;
 use crate::store::Store;
 
 /// Returns the encoded fields to merge into the redacted form of an encoded message.
 pub(super) type Excerpt = fn(&Store, &[u8]) -> Result<Vec<u8>, DecodeError>;
 
 const MASK: &str = "<redacted>";
-/// Shorter values, such as `true` or a port, would match ordinary text.
-const MIN_MASKED_BYTES: usize = 6;
 /// Stands for an error about settings whose values are no longer known, and so cannot be masked.
 const OUTDATED: &str = "the reason is hidden, because the source has changed since";
 const LOG_NOTE: &str =
@@ -38,14 +35,14 @@ pub(super) fn of(message: &str) -> Option<Excerpt> {
 fn of_source(store: &Store, message: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let source = v1::GitSource::decode(message)?;
     let sync = source.sync.as_ref().map(|sync| {
-        let masks = || Masks::of(store, &source.stack, sync.generation);
-        let missing = sync.missing.as_ref().and_then(|missing| Some(masks()?.of_missing(missing)));
+        let masks = || masks_of(store, &source.stack, sync.generation);
+        let missing =
+            sync.missing.as_ref().and_then(|missing| Some(of_missing(&masks()?, missing)));
         GitSync { error: sync_error(store, &source.stack, sync), missing, ..GitSync::default() }
     });
 
     let error = &source.poll_error;
-    let poll_error =
-        reduce(store, &source.stack, source.polled_generation, error, Masks::summarize);
+    let poll_error = reduce(store, &source.stack, source.polled_generation, error, summarize);
     Ok(v1::GitSource { sync, poll_error, ..v1::GitSource::default() }.encode_to_vec())
 }
 
@@ -82,7 +79,7 @@ fn of_revision(_: &Store, message: &[u8]) -> Result<Vec<u8>, DecodeError> {
 
 fn sync_error(store: &Store, stack: &str, sync: &GitSync) -> String {
     // The error of a rollout consists of status messages and logs, which viewers can read anyway.
-    let filter = if sync.rollout_number > 0 { Masks::apply } else { Masks::summarize };
+    let filter = if sync.rollout_number > 0 { mask_values } else { summarize };
     reduce(store, stack, sync.generation, &sync.error, filter)
 }
 
@@ -97,64 +94,36 @@ fn reduce(
     if error.is_empty() {
         return String::new();
     }
-    let masks = Masks::of(store, stack, generation);
+    let masks = masks_of(store, stack, generation);
     masks.map_or_else(|| OUTDATED.to_owned(), |masks| filter(&masks, error))
 }
 
-/// The values that a source stores, longest first.
-struct Masks(Vec<String>);
+/// Returns the values that the source of `stack` had in `generation`, if it still has them.
+fn masks_of(store: &Store, stack: &str, generation: u64) -> Option<Masks> {
+    let source = store.git_source(stack).filter(|source| source.status.generation == generation);
+    source.map(|source| Masks::for_viewers(&source.secrets))
+}
 
-impl Masks {
-    /// Returns the values that the source of `stack` had in `generation`, if it still has them.
-    fn of(store: &Store, stack: &str, generation: u64) -> Option<Self> {
-        let source =
-            store.git_source(stack).filter(|source| source.status.generation == generation);
-        source.map(|source| Self::new(&source.secrets))
+fn mask_values(masks: &Masks, text: &str) -> String {
+    masks.apply(text, MASK)
+}
+
+/// Returns the first line of `error` and those with a location, without values and quotations.
+fn summarize(masks: &Masks, error: &str) -> String {
+    let mut lines = error.lines();
+    let kept = lines.next().into_iter().chain(lines.filter(|line| has_location(line)));
+    Vec::from_iter(kept.map(|line| mask_values(masks, &mask_quotations(line)))).join("\n")
+}
+
+/// Returns `missing` without the texts that come from the project's files.
+fn of_missing(masks: &Masks, missing: &GitMissingInputs) -> GitMissingInputs {
+    let mut missing = missing.clone();
+    missing.variables.iter_mut().for_each(|variable| variable.hint.clear());
+    let grants = missing.grants.iter_mut().flat_map(|need| [&mut need.grant, &mut need.reason]);
+    for text in grants.chain(&mut missing.files) {
+        *text = summarize(masks, text);
     }
-
-    fn new(secrets: &GitSecrets) -> Self {
-        let files = secrets.files.values().filter_map(|data| std::str::from_utf8(data).ok());
-        let lines = files.chain([secrets.override_file.as_str()]).flat_map(str::lines);
-        // The values of an env file or a YAML file appear without their names.
-        let of_files = lines.flat_map(|line| {
-            let values = [line.split_once('='), line.split_once(": "), line.split_once("- ")];
-            values.into_iter().flatten().map(|(_, value)| value).chain([line])
-        });
-        let stored = secrets.variables.values().chain([&secrets.token]);
-
-        let values = stored.flat_map(|value| value.lines()).chain(of_files);
-        let values = values.map(|value| value.trim().trim_matches(['"', '\'']));
-        let mut values = Vec::from_iter(values.filter(|value| value.len() >= MIN_MASKED_BYTES));
-        values.sort_by_key(|value| Reverse(value.len()));
-        Self(values.into_iter().map(str::to_owned).collect())
-    }
-
-    /// Masks the values in `text`. Replacements are not searched again, so the text stays small.
-    fn apply(&self, text: &str) -> String {
-        let mut parts = vec![text];
-        for value in self.0.iter().filter(|value| text.contains(value.as_str())) {
-            parts = parts.into_iter().flat_map(|part| part.split(value.as_str())).collect();
-        }
-        parts.join(MASK)
-    }
-
-    /// Returns the first line of `error` and those with a location, without values and quotations.
-    fn summarize(&self, error: &str) -> String {
-        let mut lines = error.lines();
-        let kept = lines.next().into_iter().chain(lines.filter(|line| has_location(line)));
-        Vec::from_iter(kept.map(|line| self.apply(&mask_quotations(line)))).join("\n")
-    }
-
-    /// Returns `missing` without the texts that come from the project's files.
-    fn of_missing(&self, missing: &GitMissingInputs) -> GitMissingInputs {
-        let mut missing = missing.clone();
-        missing.variables.iter_mut().for_each(|variable| variable.hint.clear());
-        let grants = missing.grants.iter_mut().flat_map(|need| [&mut need.grant, &mut need.reason]);
-        for text in grants.chain(&mut missing.files) {
-            *text = self.summarize(text);
-        }
-        missing
-    }
+    missing
 }
 
 /// Returns whether `line` starts with `FILE:LINE:COLUMN: `.
@@ -187,12 +156,12 @@ mod tests {
 
     #[test]
     fn summary_has_the_place_and_the_cause_but_no_value() {
-        let masks = Masks::new(&GitSecrets {
+        let masks = Masks::for_viewers(&v1::GitSecrets {
             token: "the-token".to_owned(),
             variables: [("A".into(), "variable".into()), ("B".into(), "1".into())].into(),
             files: [(".env".to_owned(), b"KEY='from-file'\n".to_vec())].into(),
             override_file: "x:\n  key: overridden\n  list:\n    - element\n".to_owned(),
-            ..GitSecrets::default()
+            ..v1::GitSecrets::default()
         });
         for (error, expected) in [
             (
@@ -206,7 +175,7 @@ mod tests {
             ("the stack's 'it's' and `x` fail", "the stack's #"),
             ("bad \"first\nsecond\" line", "bad #"),
         ] {
-            assert_eq!(masks.summarize(error), expected.replace('#', MASK));
+            assert_eq!(summarize(&masks, error), expected.replace('#', MASK));
         }
     }
 }
