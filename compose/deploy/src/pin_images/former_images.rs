@@ -4,9 +4,42 @@ use std::collections::BTreeMap;
 
 use shoal_compose::Stack;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{ClusterVolume, ImageOrigin, ServiceSpec, VolumeState};
+use shoal_proto::v1::{
+    ClusterVolume, ImageOrigin, ListClusterVolumesRequest, Mount, ServiceSpec, VolumeState,
+};
+use shoal_rpc::client::Client;
 
 use super::DeployedImage;
+use crate::DeployState;
+
+/// Returns the records of the data that the services of `stack` may take up.
+pub(super) async fn records(
+    client: &Client,
+    stack: &Stack,
+    state: &DeployState,
+) -> Vec<ClusterVolume> {
+    // The state has only the records of this stack's name.
+    if may_reuse_other_data(stack, &state.services)
+        && let Ok(all) = client.list(ListClusterVolumesRequest::default()).await
+    {
+        return all;
+    }
+    state.stack.volumes.clone()
+}
+
+/// Returns whether a new service writes to a volume or host path that another stack may have left.
+pub(super) fn may_reuse_other_data(
+    stack: &Stack,
+    deployed: &BTreeMap<String, ServiceSpec>,
+) -> bool {
+    let prefix = format!("{}_", stack.spec.name);
+    let is_foreign = |mount: &Mount| {
+        !mount.read_only && !mount.source.is_empty() && !mount.source.starts_with(&prefix)
+    };
+    let specs = stack.spec.services.iter().filter_map(|service| service.spec.as_ref());
+    let mut new = specs.filter(|spec| !deployed.contains_key(&spec.name));
+    new.any(|spec| spec.task().container().mounts.iter().any(is_foreign))
+}
 
 /// Returns the former image of each service of `stack` that has one, by the service's full name.
 pub(super) fn of_stack(

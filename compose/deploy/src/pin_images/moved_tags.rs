@@ -37,13 +37,14 @@ pub(crate) async fn pin_stack(
     options: &DeployOptions,
     events: EventSink<'_>,
 ) -> Vec<TaskSpec> {
+    let records = former_images::records(client, stack, state).await;
     let pulled_once = stack.services_with_pull_policy("missing").into_iter();
     let mut rules = Rules {
         policy: options.resolve,
         has_own_images: !source.is_upload() && source.git_sync().is_none(),
         pulled_once: pulled_once.map(|name| format!("{}_{name}", stack.spec.name)).collect(),
         deployed: &state.services,
-        former: former_images::of_stack(stack, &state.stack.volumes),
+        former: former_images::of_stack(stack, &records),
         comparisons: BTreeMap::new(),
         platforms: BTreeSet::new(),
     };

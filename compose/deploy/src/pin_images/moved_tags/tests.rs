@@ -185,8 +185,9 @@ fn left_volume() -> ClusterVolume {
 fn image_stays_through_a_removal_for_as_long_as_its_data() {
     type Edit = fn(&mut ClusterVolume);
     let mount = "volumes: ['data:/data']";
-    let cases: [(&str, &str, Edit, &str); 9] = [
+    let cases: [(&str, &str, Edit, &str); 10] = [
         ("a", mount, |_| {}, "old"),
+        ("a", mount, |record| record.users[0].service = "other_db".to_owned(), "old"),
         ("a", "", |record| record.source = "anonymous".to_owned(), "old"),
         ("renamed", mount, |_| {}, "old"),
         ("other", "", |_| {}, "new"),
@@ -212,6 +213,25 @@ fn image_stays_through_a_removal_for_as_long_as_its_data() {
     ] {
         let case = Case { policy, left: Some(left_volume()), ..Case::with_volumes(volumes) };
         assert_eq!(case.deploy(&services).0, [expected; 2], "{policy:?} with {volumes:?}");
+    }
+}
+
+#[test]
+fn records_of_other_stacks_matter_only_to_a_new_writer_of_their_data() {
+    for (volume, mount, is_deployed, expected) in [
+        ("{name: pgdata}", "data:/data", false, true),
+        ("{external: true}", "data:/data", false, true),
+        ("{}", "/srv/db:/data", false, true),
+        ("{}", "data:/data", false, false),
+        ("{name: pgdata}", "data:/data:ro", false, false),
+        ("{name: pgdata}", "data:/data", true, false),
+    ] {
+        let service = format!("{{image: app, volumes: ['{mount}']}}");
+        let text = format!("volumes: {{data: {volume}}}\nservices: {{a: {service}}}\n");
+        let stack = crate::load(&MemoryProject::new(&text), None).unwrap();
+        let own = is_deployed.then(|| ("shop_a".to_owned(), ServiceSpec::default()));
+        let found = former_images::may_reuse_other_data(&stack, &BTreeMap::from_iter(own));
+        assert_eq!(found, expected, "{volume} at {mount}");
     }
 }
 
