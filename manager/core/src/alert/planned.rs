@@ -113,7 +113,9 @@ fn is_recent(at: &Timestamp, now: SystemTime) -> bool {
 /// Returns whether a new task is starting in place of a task that was stopped on purpose.
 fn is_replacement(store: &Store, task: &Task, now: SystemTime) -> bool {
     let is_stopped = |old: &Arc<Task>| {
-        !old.is_live() && matches!(old.state(), TaskState::Running | TaskState::Shutdown)
+        !old.is_live()
+            && matches!(old.state(), TaskState::Running | TaskState::Shutdown)
+            && !store.is_lost(old)
     };
     task.is_live()
         && task.failures == 0

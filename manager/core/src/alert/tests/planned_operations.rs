@@ -94,6 +94,21 @@ fn client_must_recover_soon_after_its_database_is_replaced() {
 }
 
 #[test]
+fn replacement_of_a_lost_task_delays_no_alert_of_its_stack() {
+    let mut fixture = Fixture::upgraded();
+    fixture.set_node(1, NodeState::Down);
+    for (number, service) in [(1, database().0), (3, web())] {
+        fixture.set_task(number, &service, TaskState::Running, stopped);
+        fixture.set_task(number + 1, &service, TaskState::Pending, unplaced);
+    }
+    fixture.during(20);
+
+    let conditions = fixture.after(0);
+    let waiting = conditions.iter().filter(|condition| *condition == "service_unschedulable");
+    assert_eq!(waiting.count(), 2, "{conditions:?}");
+}
+
+#[test]
 fn slow_migration_raises_an_alert_only_if_it_fails() {
     let (mut fixture, (migration, _), mut web) = (Fixture::upgraded(), database(), web());
     let mut dependency = v1::Dependency::default();
