@@ -1,13 +1,21 @@
 //! Tracks whose data a volume's snapshots hold.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use shoal_proto::v1::BackupJob;
+use shoal_proto::volume::copy_id;
 
 use super::continuous::base_mark;
 use crate::backup_policy;
 use crate::store::{Store, Volume};
 use crate::volume_operation::backup_status::repository;
+
+/// Returns when the data of `history` became the volume's. Log that earlier data has gained since then
+/// comes from a node that had not learned of it, and belongs to no restorable time.
+pub(crate) fn start_of(history: &str) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(copy_id::generation(history))
+}
 
 /// Adds to a job whose data its snapshots hold.
 pub(super) fn stamp_owner(store: &Store, volume: &Volume, job: &mut BackupJob) {

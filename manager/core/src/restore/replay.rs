@@ -18,6 +18,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::volume::wal::{self, Part, WINDOW};
 
+use crate::backup::history::start_of;
 use crate::store::{Store, Volume};
 use crate::volume::wal::{Window, intervals, time_of};
 use crate::volume_operation::reachable_node;
@@ -133,7 +134,11 @@ impl Archive {
     pub fn until(&self, at: Timestamp, now: SystemTime) -> Result<Option<Replay>, ReplayError> {
         let time = time_of(Some(at));
         let trusted = self.snapshots.iter().filter(|snapshot| snapshot.is_trusted());
-        let reaches: Vec<Reach<'_>> = trusted.filter_map(|base| self.reach(base)).collect();
+        let mut reaches: Vec<Reach<'_>> = trusted.filter_map(|base| self.reach(base)).collect();
+        for reach in &mut reaches {
+            reach.until =
+                self.replaced_at(reach.base).map_or(reach.until, |end| end.min(reach.until));
+        }
 
         // The newest base needs the least log, and belongs to the data that was live at the time.
         if let Some(reach) =
@@ -191,6 +196,16 @@ impl Archive {
         let time = Some(Timestamp { nanos: 0, ..timestamp(reach.until) });
         let plan = WalReplay { time, whole: true, ..plan(&reach.parts) };
         Ok(Some(self.replay(reach.base, &reach.parts, plan)))
+    }
+
+    /// Returns when other data took the place of the data in `base`, as in a restore.
+    fn replaced_at(&self, base: &VolumeSnapshot) -> Option<SystemTime> {
+        let trusted = self.snapshots.iter().filter(|snapshot| snapshot.is_trusted());
+        let listed = trusted.map(|snapshot| &snapshot.history);
+        let histories = listed.chain(self.chains.iter().map(|chain| &chain.history));
+        let others = histories.filter(|history| **history != base.history);
+        let starts = others.map(|history| start_of(history));
+        starts.filter(|start| *start > time_of(base.created_at)).min()
     }
 
     fn reach<'a>(&'a self, base: &'a VolumeSnapshot) -> Option<Reach<'a>> {

@@ -8,6 +8,7 @@ use shoal_proto::v1::{ReportWalRequest, WalChain, WalStatus};
 use shoal_proto::volume::recovery_key::without_key_directory;
 
 use super::control_loop::BASE_INTERVAL;
+use crate::backup::history::start_of;
 use crate::clock_random::Context;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Store, Volume};
@@ -43,7 +44,9 @@ pub fn record_report(
         let known = status.chains.iter_mut().find(|chain| chain.id == reported.id);
         match known {
             Some(chain) if is_holder || chain.node_id == node.to_string() => {
-                advance(chain, reported, node, context.now);
+                let is_replaced = chain.history != volume.history();
+                let end = if is_replaced { start_of(volume.history()) } else { context.now };
+                advance(chain, reported, node, end.min(context.now));
             }
             None if is_holder && is_valid_id(&reported.id) => {
                 let chain = begin_chain(&mut status, &reported.id, volume);
@@ -83,12 +86,12 @@ fn begin_chain<'a>(
     status.chains.last_mut()
 }
 
-/// Moves the end of a chain. Reports can arrive late, so it never moves back.
-fn advance(chain: &mut WalChain, reported: &WalChain, node: NodeId, now: SystemTime) {
+/// Moves the end of a chain, up to `limit`. Reports can arrive late, so it never moves back.
+fn advance(chain: &mut WalChain, reported: &WalChain, node: NodeId, limit: SystemTime) {
     if reported.end() >= chain.end() {
         chain.cursor = reported.cursor;
         chain.node_id = node.to_string();
-        let until = time_of(reported.saved_until).min(now).max(time_of(chain.saved_until));
+        let until = time_of(reported.saved_until).min(limit).max(time_of(chain.saved_until));
         chain.saved_until = Some(timestamp(until));
     }
 }

@@ -283,6 +283,21 @@ fn only_the_node_with_the_current_copy_is_assigned_and_believed() {
 }
 
 #[test]
+fn window_of_replaced_data_ends_with_its_replacement() {
+    let mut site = Site::new();
+    site.open_window("a");
+    site.cluster.now += MINUTE;
+    let replaced_at = timestamp(site.cluster.now);
+    let mut volume = site.volume();
+    let copy_id = site.cluster.with(|_, context| volume.next_copy_id(&node(2), context));
+    volume.relocate(&node(2), copy_id, VolumeState::Ready);
+    site.cluster.put(volume);
+
+    site.report_from(1, MINUTE, "a", |_| {});
+    assert_eq!(site.window().intervals[0].end.unwrap().seconds, replaced_at.seconds);
+}
+
+#[test]
 fn assignment_follows_the_policy() {
     type Edit = fn(&mut BackupPolicy);
     let cases: [(Edit, Option<usize>); 4] = [

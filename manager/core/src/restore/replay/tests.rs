@@ -78,7 +78,16 @@ type Edit = fn(&mut Archive);
 
 #[test]
 fn time_is_exact_in_the_window_and_refused_in_a_gap_or_after_it() {
-    let cases: [(u64, Edit, &str); 16] = [
+    // A restore has replaced the data at 33, but the old node has saved its log until 40.
+    const RESTORED: &str = "volume.33000.copy";
+    let cases: [(u64, Edit, &str); 19] = [
+        (
+            33,
+            |archive| archive.snapshots[3].history = RESTORED.into(),
+            "second [20-30 30-40] to 33",
+        ),
+        (35, |archive| archive.snapshots[3].history = RESTORED.into(), "are 00:33Z and 00:50Z"),
+        (35, |archive| archive.chains[0].history = RESTORED.into(), "are 00:33Z and 00:50Z"),
         (95, |archive| archive.snapshots.push(snapshot("later", 90, "")), "after the end"),
         (95, |archive| archive.is_enabled = false, "after the end"),
         (
