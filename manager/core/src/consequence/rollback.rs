@@ -61,7 +61,7 @@ fn stack_variables(review: &mut Review<'_>, stack: &Stack) {
 }
 
 fn add_variable(review: &mut Review<'_>, object: &str, variable: &str) {
-    let description = format!("returns variable {variable} of the Git source to an earlier value");
+    let description = format!("returns variable {variable} to an earlier value");
     review.add(Kind::RevertedVariable, object, &description);
 }
 

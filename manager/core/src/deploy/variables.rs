@@ -1,4 +1,5 @@
-//! Keeps a rollback from reverting the stored variables of a Git source, which are often passwords.
+//! Keeps a rollback from reverting variables that may be passwords: the stored variables of a Git
+//! source, and the secret variables of a stack from files.
 //!
 //! A spec does not record where a variable was interpolated. An earlier value is therefore replaced
 //! only where the current spec has the current value between the same characters. That keeps
@@ -16,6 +17,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
+use shoal_proto::text::secret::is_secret;
 use shoal_proto::v1::{PayloadKind, ServiceSpec, StackSource, StackSpec};
 
 use self::references::References;
@@ -65,7 +67,7 @@ struct Occurrences {
     count: usize,
 }
 
-/// A stored variable whose value in an earlier revision differs from the deployed value.
+/// A variable whose value in an earlier revision differs from the deployed value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChangedVariable<'a> {
     /// The variable's name.
@@ -328,22 +330,30 @@ fn stack_pairs(store: &Store, spec: &StackSpec) -> Vec<TextPair> {
     pairs
 }
 
-/// Returns the stored variables of the stack's Git source to which `earlier` gives another value
-/// than the latest revision does. A stored value that is not deployed cannot be reverted.
+/// Returns the names of the variables that a rollback must not revert unasked.
+fn guarded_names<'a>(store: &'a Store, stack: &str, deployed: &'a StackSource) -> Vec<&'a String> {
+    if let Some(git) = store.git_source(stack) {
+        return git.secrets.variables.keys().collect();
+    }
+
+    // The other variables of files, such as an image's tag, are what a rollback is meant to revert.
+    let given = deployed.project.iter().flat_map(|project| &project.variables);
+    let used = given.chain(&deployed.file_variables);
+    used.filter(|(name, value)| is_secret(name, value)).map(|(name, _)| name).collect()
+}
+
+/// Returns the guarded variables to which `earlier` gives another value than the latest revision
+/// does. A stored value that is not deployed cannot be reverted.
 pub(crate) fn changed<'a>(
     store: &'a Store,
     stack: &str,
     earlier: &'a StackRevision,
 ) -> Vec<ChangedVariable<'a>> {
     let deployed = store.latest_revision(stack).and_then(|latest| latest.source.as_ref());
-    let (Some(git), Some(deployed), Some(source)) =
-        (store.git_source(stack), deployed, earlier.source.as_ref())
-    else {
-        return Vec::new();
-    };
+    let Some((deployed, source)) = deployed.zip(earlier.source.as_ref()) else { return Vec::new() };
 
     let mut earlier_values = EarlierValues::of(source);
-    let changed = git.secrets.variables.keys().filter_map(|name| {
+    let changed = guarded_names(store, stack, deployed).into_iter().filter_map(|name| {
         let current = value(deployed, name)?;
         let earlier = earlier_values.get(name)?;
         (earlier != current).then_some(ChangedVariable { name, earlier, current })

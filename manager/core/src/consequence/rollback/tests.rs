@@ -89,6 +89,23 @@ fn stack_rollback_keeps_a_variable_or_reports_its_reversal() {
 }
 
 #[test]
+fn stack_from_files_guards_only_its_secret_variables() {
+    for (name, is_guarded) in [("DB_PASSWORD", true), ("TAG", false)] {
+        let mut fixture = Fixture::new(&[]);
+        for (version, value) in [(1, "old"), (2, "new")] {
+            let file_variables = [(name.to_owned(), value.to_owned())].into();
+            let source = StackSource { file_variables, ..StackSource::default() };
+            fixture.deploy(Origin::Deploy, &app(version, value), Some(&source));
+        }
+
+        let reverted = fixture.clone().roll_back(Origin::Rollback, 1, false);
+        assert_eq!(reverted.asked == [Kind::RevertedVariable], is_guarded, "{name}: {reverted:?}");
+        assert!(fixture.roll_back(Origin::Rollback, 1, true).asked.is_empty());
+        assert_eq!(environment(&fixture)[0] == "URL=pg://pg:new@db", is_guarded, "{name}");
+    }
+}
+
+#[test]
 fn service_rollback_needs_a_choice_for_a_variable() {
     let mut rotated = synced(["pg", "new"]);
     let (refused, _) = rotated.cluster.propose(|store, context, changes| {

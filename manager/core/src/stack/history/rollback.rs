@@ -169,7 +169,7 @@ pub(crate) fn unrestored_paths(store: &Store, revision: &StackRevision) -> BTree
 }
 
 /// Returns the names of the secrets that a manual rollback to `revision` would give another value,
-/// followed by `${NAME}` for each such variable of the stack's Git source.
+/// followed by `${NAME}` for each such variable that may be a password.
 #[must_use]
 pub fn changed_secrets(store: &Store, revision: &StackRevision) -> Vec<String> {
     let (spec, _) = restored_spec(store, revision, RollbackOptions::default());
