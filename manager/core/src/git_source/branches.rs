@@ -206,6 +206,26 @@ pub(super) fn check_not_preview(source: &GitSource) -> Result<(), SourceError> {
     Err(SourceError::Preview { stack: source.status.stack.clone(), parent: preview.parent.clone() })
 }
 
+/// Checks that the first deploy of the preview `stack` can get the data that its parent has chosen.
+pub(super) fn check_data(
+    store: &Store,
+    stack: &str,
+    preview: &GitPreview,
+) -> Result<(), SourceError> {
+    let parent = store.git_source(&preview.parent).filter(|_| store.stack_by_name(stack).is_none());
+    let Some(parent) = parent else { return Ok(()) };
+    let data = settings_of(parent).map_or("", |settings| &settings.data);
+    if data.is_empty() || settings::data_stack(store, parent).is_some() {
+        return Ok(());
+    }
+
+    Err(SourceError::PreviewLacks(format!(
+        "cannot copy the data of stack {data}, which was removed or has become production; an admin \
+         can choose the data again with \"ctl stack source update {} --preview-data STACK\"",
+        preview.parent
+    )))
+}
+
 /// Checks that the commit of a preview lacks nothing. Its author gets an answer at once, because no user
 /// is asked to supply anything.
 pub(super) fn check_complete(

@@ -58,6 +58,7 @@ pub fn review(
     let source = syncing(store, request)?;
     let missing = find_missing(store, &source, preview, draft.as_mut())?;
     if let Some(branch) = &source.status.preview {
+        branches::check_data(store, &source.status.stack, branch)?;
         return branches::check_complete(branch, &missing).map(|()| None);
     }
 

@@ -45,7 +45,6 @@ pub(super) fn create(
         parent: parent_name.clone(),
         parent_id: parent.id.to_string(),
         branch: branch.to_owned(),
-        data: data_stack(store, parent).map(|stack| stack.spec.name.clone()).unwrap_or_default(),
         ..GitPreview::default()
     });
 
@@ -72,6 +71,15 @@ pub(super) fn refresh(
         std::mem::replace(&mut preview.outbound, settings.outbound) != settings.outbound;
     let host = preview.host.clone();
 
+    // Only the first deploy copies data, so the choice follows the parent until then.
+    let data = data_stack(store, parent).map(|stack| stack.spec.name.clone()).unwrap_or_default();
+    let has_new_data = preview.data != data && store.stack_by_name(&old.status.stack).is_none();
+    if has_new_data {
+        preview.data = data;
+        source.secrets.variables.clear();
+        source.secrets.files.clear();
+    }
+
     source.spec = spec(&parent.spec, &preview.branch);
     source.status.domains.clone_from(&parent.status.domains);
     source.status.grants = grants(parent, &host);
@@ -90,7 +98,7 @@ pub(super) fn refresh(
         != (&old.spec, &old.status.domains, &old.status.grants);
     let has_new_values = (&source.secrets.variables, &source.secrets.files)
         != (&old.secrets.variables, &old.secrets.files);
-    if has_new_settings || has_new_values || has_new_network {
+    if has_new_settings || has_new_values || has_new_network || has_new_data {
         source.status.generation += 1;
         cancel(source, context);
     }

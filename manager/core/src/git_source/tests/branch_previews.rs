@@ -277,6 +277,30 @@ fn previews_of_a_followed_stack_may_have_its_data_and_not_that_of_its_follower()
 }
 
 #[test]
+fn new_preview_fails_while_its_data_stack_is_gone() {
+    let mut site = Site::with_previews("");
+    let with_data = previews(|own| own.data = "staging".into());
+    let staging = crate::testing::stack(9, "staging");
+    site.cluster.put(staging.clone());
+    site.set(ADMIN, &with_data).unwrap();
+    site.cluster.delete(crate::store::Key::Stack(staging.id));
+    let check = |site: &mut Site| {
+        site.list(Some(&listing("a")));
+        let child = site.only_preview();
+        let preview = child.status.preview.as_ref().unwrap();
+        let checked = branches::check_data(&site.cluster.store, &child.status.stack, preview);
+        checked.map(|()| (preview.data.clone(), child.status.generation))
+    };
+    assert!(check(&mut site).unwrap_err().to_string().contains("app --preview-data STACK"));
+
+    let failed = site.only_preview().status.generation;
+    site.cluster.put(crate::testing::stack(10, "staging"));
+    assert!(check(&mut site).is_err(), "a new stack of that name may have other data");
+    site.set(ADMIN, &with_data).unwrap();
+    assert_eq!(check(&mut site).unwrap(), ("staging".to_owned(), failed + 1));
+}
+
+#[test]
 fn branch_gets_its_own_routes_and_volumes_and_raises_no_alert() {
     let mut site = Site::with_previews("");
     site.list(Some(&listing("a")));
