@@ -66,6 +66,9 @@ fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUp
                 .map(|hold| format!("waiting, because {hold}"))
                 .unwrap_or_default()
         }
+        Available if policy.mode() == ImageUpdateMode::Auto && needs_approval(store, service) => {
+            "waiting, because the stack's promotions need approval".to_owned()
+        }
         _ => String::new(),
     };
 
@@ -101,10 +104,24 @@ fn error(service: &Service) -> &str {
     if image_policy::is_local(&service.spec) { LOCAL_IMAGE } else { &service.image_update.error }
 }
 
+/// Returns whether the stack of `service` follows another stack and requires approval. Both have the
+/// same compose file, whose `mode: auto` would otherwise bring an untested image to production.
+fn needs_approval(store: &Store, service: &Service) -> bool {
+    let stack = service.stack.and_then(|id| store.stack(id));
+    let source = stack.and_then(|stack| store.git_source(&stack.spec.name));
+    source.is_some_and(|source| source.spec.require_approval && source.status.follow.is_some())
+}
+
+/// Returns whether the leader applies a new image of `service` by itself, instead of announcing it.
+fn is_automatic(store: &Store, service: &Service) -> bool {
+    image_policy::of(service).is_some_and(|policy| policy.mode() == ImageUpdateMode::Auto)
+        && !needs_approval(store, service)
+}
+
 /// Returns whether the service's policy asks for an update `now`.
 fn is_due(store: &Store, service: &Service, now: SystemTime) -> bool {
     image_policy::of(service).is_some_and(|policy| {
-        policy.mode() == ImageUpdateMode::Auto
+        is_automatic(store, service)
             && image_policy::state(store, service) == ImageUpdateState::Available
             && image_policy::next_window(policy, now).is_none()
     })

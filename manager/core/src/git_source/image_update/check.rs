@@ -9,10 +9,11 @@ use shoal_proto::StackId;
 use shoal_proto::spec::image_name;
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{
-    AlertCondition, CheckImageTagRequest, CheckImageTagResponse, ImageNotice, ImageUpdateMode,
-    Notification, RegistryAuth,
+    AlertCondition, CheckImageTagRequest, CheckImageTagResponse, ImageNotice, Notification,
+    RegistryAuth,
 };
 
+use super::is_automatic;
 use crate::alert::{outbox, silence};
 use crate::clock_random::Context;
 use crate::rules::image_policy::{self, digest, tag};
@@ -124,12 +125,12 @@ pub fn record(
         });
         let Some(old) = old else { continue };
 
-        let stack = old.stack.and_then(|id| store.stack(id));
-        let Some((policy, stack)) = image_policy::of(old).zip(stack) else { continue };
+        let stack = image_policy::of(old).and(old.stack).and_then(|id| store.stack(id));
+        let Some(stack) = stack else { continue };
         let new = with_outcome(old, outcome, context.now);
 
         if let CheckOutcome::Resolved(found) = outcome
-            && (policy.mode() == ImageUpdateMode::Notify || !new.image_update.hazard.is_empty())
+            && (!is_automatic(store, old) || !new.image_update.hazard.is_empty())
             && is_news(old, &new, found)
             && !is_silenced(store, stack, old, context.now)
         {

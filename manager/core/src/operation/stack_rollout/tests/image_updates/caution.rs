@@ -18,6 +18,37 @@ fn image_that_drops_a_volume_needs_confirmation() {
 }
 
 #[test]
+fn follower_that_requires_approval_updates_only_on_request() {
+    use shoal_proto::v1;
+
+    for (follows, require_approval, waits) in
+        [(true, true, true), (true, false, false), (false, true, false)]
+    {
+        let mut site = Site::following(&auto());
+        let follow = follows.then(v1::GitFollow::default);
+        site.cluster.put(store::GitSource {
+            id: shoal_proto::GitSourceId::from_bits(1),
+            meta: Meta::default(),
+            spec: v1::GitSourceSpec { require_approval, ..Default::default() },
+            status: v1::GitSource { stack: "app".to_owned(), follow, ..Default::default() },
+            secrets: Default::default(),
+            owner: None,
+            choices: Default::default(),
+            plan: None,
+            log: String::new(),
+            inputs: Default::default(),
+            environment: Default::default(),
+        });
+
+        site.push("b");
+        assert_eq!(site.listed().1.contains("need approval"), waits);
+        assert_eq!(site.serving() == ["app:1@a"; 2], waits, "{follows}, {require_approval}");
+        assert_eq!(site.apply_image(false).unwrap(), Succeeded);
+        assert_eq!(site.serving(), ["app:1@b"; 2]);
+    }
+}
+
+#[test]
 fn restored_service_skips_the_present_image_of_its_tag() {
     let mut site = Site::following(&auto());
     let mut web = Service::clone(&site.web());
