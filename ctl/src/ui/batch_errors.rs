@@ -1,8 +1,32 @@
-//! Error handling for commands that act on several objects. One failure does not stop the rest.
+//! Runs commands that act on several objects. Their waits overlap, and one failure does not stop the
+//! rest.
 
 use std::process::ExitCode;
 
+use futures_util::{StreamExt, stream};
+
 use crate::ui::output;
+
+/// Maximum number of objects that a command works on at once, as in Docker.
+const MAX_CONCURRENCY: usize = 50;
+
+/// Runs `work` for all `objects` concurrently, and passes the results to `report` in the order of
+/// `objects`. `work` must not prompt.
+///
+/// # Errors
+///
+/// Returns the first error of `report`, and drops the remaining work.
+pub(crate) async fn concurrently<T, F: Future>(
+    objects: impl IntoIterator<Item = T>,
+    work: impl FnMut(T) -> F,
+    mut report: impl FnMut(F::Output) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut results = stream::iter(objects).map(work).buffered(MAX_CONCURRENCY);
+    while let Some(result) = results.next().await {
+        report(result)?;
+    }
+    Ok(())
+}
 
 /// Reports each result as it arrives and tracks the overall exit code.
 pub(crate) struct Batch {
@@ -50,6 +74,27 @@ mod tests {
     use tonic::Status;
 
     use super::*;
+
+    #[tokio::test]
+    async fn work_overlaps_and_is_reported_in_order() {
+        // The first object finishes only after the second.
+        let second_done = &tokio::sync::Notify::new();
+        let work = |object: usize| async move {
+            match object {
+                0 => second_done.notified().await,
+                _ => second_done.notify_one(),
+            }
+            object
+        };
+
+        let mut reported = Vec::new();
+        let all = concurrently(0..2 * MAX_CONCURRENCY, work, |object| {
+            reported.push(object);
+            Ok(())
+        });
+        tokio::time::timeout(std::time::Duration::from_secs(30), all).await.unwrap().unwrap();
+        assert!(reported.into_iter().eq(0..2 * MAX_CONCURRENCY));
+    }
 
     #[test]
     fn any_failure_sets_exit_code() {

@@ -448,16 +448,23 @@ impl Drop for Reports {
     }
 }
 
-/// Waits until a stack or service has been completely removed.
-pub(crate) async fn wait_for_removal(
-    client: &mut Client,
-    request: WatchRequest,
+/// Runs `wait` until it ends or the user presses Ctrl-C. Returns the exit code.
+pub(crate) async fn until_interrupted(
+    wait: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<ExitCode> {
+    tokio::select! {
+        result = wait => result.map(|()| ExitCode::SUCCESS),
+        _ = tokio::signal::ctrl_c() => Ok(interrupted()),
+    }
+}
+
+/// Waits until a stack or service has been completely removed.
+pub(crate) async fn wait_for_removal(client: &Client, request: WatchRequest) -> anyhow::Result<()> {
+    let mut client = client.clone();
     let blockers = report_blocked_removal(client.clone(), &request);
     tokio::select! {
-        gone = watch_removal(client, &request) => gone.map(|()| ExitCode::SUCCESS),
+        gone = watch_removal(&mut client, &request) => gone,
         never = blockers => match never {},
-        _ = tokio::signal::ctrl_c() => Ok(interrupted()),
     }
 }
 

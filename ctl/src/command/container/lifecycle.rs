@@ -1,5 +1,8 @@
 //! Container lifecycle commands such as start, stop and rm. A failure on one container does not
 //! stop the others.
+//!
+//! As in Docker, `start` and `restart` take one container at a time, because a later container may
+//! need an earlier one, or serve while it is down.
 
 use std::process::ExitCode;
 
@@ -7,15 +10,12 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::ProtoDuration;
 use shoal_proto::StatusExt;
-use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
     ContainerRequest, ContainerRestartPolicy, KillContainerRequest, PruneContainersRequest,
     RemoveContainerRequest, RenameContainerRequest, StopContainerRequest, UpdateContainerRequest,
 };
 use shoal_rpc::client::LOCAL_CONTAINER_KIND;
-use shoal_rpc::client::Transport;
-use tokio::task::JoinHandle;
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::attach_stdio::Session;
 use super::limits::Limits;
@@ -25,7 +25,7 @@ use super::run::{DetachKeys, attach_to};
 use super::{ContainerNames, inspect_container};
 use crate::client::Client;
 use crate::command::prune::{PruneFilter, print_reclaimed, report};
-use crate::ui::batch_errors::Batch;
+use crate::ui::batch_errors::{Batch, concurrently};
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 
@@ -157,38 +157,15 @@ fn stop_request(args: &Stop, name: &str) -> StopContainerRequest {
     }
 }
 
-/// Maximum number of containers stopped or removed concurrently, as in Docker.
-const MAX_CONCURRENCY: usize = 50;
-
-/// Sends a request for each container concurrently, since each may take its full grace period.
-/// Results are reported in the order of `names`.
-async fn for_each_concurrent<T: Send + 'static, F>(
-    client: &Client,
-    names: &[String],
-    send: impl Fn(ContainersClient<Transport>, &str) -> F,
-    mut report: impl FnMut(&str, Result<T, Status>) -> anyhow::Result<()>,
-) -> anyhow::Result<()>
-where
-    F: Future<Output = Result<T, Status>> + Send + 'static,
-{
-    for names in names.chunks(MAX_CONCURRENCY) {
-        let send = |name: &String| tokio::spawn(send(client.containers.clone(), name));
-        let handles: Vec<JoinHandle<_>> = names.iter().map(send).collect();
-        for (name, response) in names.iter().zip(handles) {
-            report(name, response.await?)?;
-        }
-    }
-    Ok(())
-}
-
 pub(super) async fn stop(client: &mut Client, args: Stop) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
-    let send = |mut containers: ContainersClient<Transport>, name: &str| {
-        let request = stop_request(&args, name);
-        async move { containers.stop_container(request).await }
+    let send = |name: &String| {
+        let (mut containers, request) = (client.containers.clone(), stop_request(&args, name));
+        let name = name.clone();
+        async move { (name, containers.stop_container(request).await) }
     };
-    for_each_concurrent(client, &args.containers, send, |name, stopped| {
-        outcome.add(stopped.map(warn), |()| name.to_owned())
+    concurrently(&args.containers, send, |(name, stopped)| {
+        outcome.add(stopped.map(warn), |()| name)
     })
     .await?;
     Ok(outcome.code)
@@ -205,11 +182,14 @@ pub(super) async fn restart(client: &mut Client, args: Stop) -> anyhow::Result<E
 
 pub(super) async fn kill(client: &mut Client, args: Kill) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
-    for name in args.containers {
+    let send = |name: String| {
+        let mut containers = client.containers.clone();
         let request =
             KillContainerRequest { container: name.clone(), signal: args.signal.clone(), exec: 0 };
-        outcome.add(client.containers.kill_container(request).await.map(warn), |()| name)?;
-    }
+        async move { (name, containers.kill_container(request).await) }
+    };
+    concurrently(args.containers, send, |(name, killed)| outcome.add(killed.map(warn), |()| name))
+        .await?;
     Ok(outcome.code)
 }
 
@@ -219,14 +199,18 @@ pub(super) async fn pause(
     paused: bool,
 ) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
-    for name in names.containers {
+    let send = |name: String| {
+        let mut containers = client.containers.clone();
         let request = ContainerRequest { container: name.clone() };
-        let done = match paused {
-            true => client.containers.pause_container(request).await,
-            false => client.containers.unpause_container(request).await,
-        };
-        outcome.add(done, |_| name)?;
-    }
+        async move {
+            let done = match paused {
+                true => containers.pause_container(request).await,
+                false => containers.unpause_container(request).await,
+            };
+            (name, done)
+        }
+    };
+    concurrently(names.containers, send, |(name, done)| outcome.add(done, |_| name)).await?;
     Ok(outcome.code)
 }
 
@@ -243,11 +227,12 @@ pub(super) async fn wait(client: &mut Client, names: ContainerNames) -> anyhow::
 pub(super) async fn remove(client: &mut Client, args: Remove) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     let Remove { force, volumes, containers } = args;
-    let send = |mut client: ContainersClient<Transport>, name: &str| {
-        let request = RemoveContainerRequest { container: name.to_owned(), force, volumes };
-        async move { client.remove_container(request).await }
+    let send = |name: String| {
+        let mut containers = client.containers.clone();
+        let request = RemoveContainerRequest { container: name.clone(), force, volumes };
+        async move { (name, containers.remove_container(request).await) }
     };
-    for_each_concurrent(client, &containers, send, |name, removed| match removed {
+    concurrently(containers, send, |(name, removed)| match removed {
         // `rm -f` succeeds if the container does not exist.
         Err(status) if force && status.code() == Code::NotFound => {
             if status.error_info().is_some_and(|info| info.kind == LOCAL_CONTAINER_KIND) {
@@ -255,7 +240,7 @@ pub(super) async fn remove(client: &mut Client, args: Remove) -> anyhow::Result<
             }
             Ok(())
         }
-        removed => outcome.add(removed.map(warn), |()| name.to_owned()),
+        removed => outcome.add(removed.map(warn), |()| name),
     })
     .await?;
     Ok(outcome.code)

@@ -1,5 +1,6 @@
 //! Implements `ctl service rm`.
 
+use std::convert::identity;
 use std::process::ExitCode;
 use std::time::SystemTime;
 
@@ -9,11 +10,11 @@ use shoal_proto::v1::{ConsequenceKind, PlanShutdownRequest, RemoveServiceRequest
 use crate::cli::accept::AcceptFlag;
 use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
-use crate::ui::batch_errors::Batch;
+use crate::ui::batch_errors::{Batch, concurrently};
 use crate::ui::consent::{ShutdownPlan, with_consent};
 use crate::ui::kills::{self, Stopped};
 use crate::ui::output;
-use crate::ui::rollout_progress::wait_for_removal;
+use crate::ui::rollout_progress::{until_interrupted, wait_for_removal};
 
 /// Options for `ctl service rm`.
 #[derive(Debug, Args)]
@@ -62,12 +63,11 @@ pub(super) async fn run(client: &mut Client, args: Remove) -> anyhow::Result<Exi
         return Ok(outcome.code);
     }
 
-    for service in removing {
-        let request = WatchRequest { service, ..WatchRequest::default() };
-        let code = args.timeout.limit(wait_for_removal(client, request)).await?;
-        if code != ExitCode::SUCCESS {
-            return Ok(code);
-        }
+    let wait = |service| wait_for_removal(client, WatchRequest { service, ..Default::default() });
+    let code =
+        args.timeout.limit(until_interrupted(concurrently(removing, wait, identity))).await?;
+    if code != ExitCode::SUCCESS {
+        return Ok(code);
     }
     kills::report(client, Stopped::Services(&args.services), started_at).await;
     Ok(outcome.code)

@@ -69,11 +69,5 @@ pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<Exit
         scaled.push(changed);
     }
 
-    for service in scaled {
-        let code = args.wait.for_service(client, service, Duration::ZERO).await?;
-        if code != ExitCode::SUCCESS {
-            return Ok(code);
-        }
-    }
-    Ok(ExitCode::SUCCESS)
+    args.wait.for_services(client, &scaled, Duration::ZERO).await
 }

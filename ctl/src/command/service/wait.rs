@@ -37,9 +37,19 @@ impl Wait {
         service: Service,
         monitor: Duration,
     ) -> anyhow::Result<ExitCode> {
-        let since = service.meta.as_ref().and_then(|meta| meta.updated_at);
-        let services = vec![awaited(&service, since)];
-        if service.spec().ports.is_empty() {
+        self.for_services(client, &[service], monitor).await
+    }
+
+    /// Waits like [`Self::for_service`], for all `changed` services at once.
+    pub(super) async fn for_services(
+        &self,
+        client: &mut Client,
+        changed: &[Service],
+        monitor: Duration,
+    ) -> anyhow::Result<ExitCode> {
+        let since = |service: &Service| service.meta.as_ref().and_then(|meta| meta.updated_at);
+        let services = changed.iter().map(|service| awaited(service, since(service))).collect();
+        if changed.iter().all(|service| service.spec().ports.is_empty()) {
             return self.converge(client, services, monitor).await;
         }
         self.for_all(client, services, monitor).await

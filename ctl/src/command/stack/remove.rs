@@ -1,14 +1,17 @@
 //! Implements `ctl stack rm`.
 
+mod rounds;
+
 use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args;
 use shoal_proto::api::consequence::Consent;
 use shoal_proto::v1::{
-    ConsequenceKind, PlanShutdownRequest, RemoveStackRequest, RemoveStackResponse, WatchRequest,
+    ConsequenceKind, ListStacksRequest, PlanShutdownRequest, RemoveStackRequest,
+    RemoveStackResponse, StackSpec, WatchRequest,
 };
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::note_missing_stack;
 use super::volumes::StackVolumes;
@@ -16,10 +19,10 @@ use crate::cli::accept::AcceptFlag;
 use crate::cli::known_names::refuse_service_operand;
 use crate::cli::timeout::TimeoutFlag;
 use crate::client::Client;
-use crate::ui::batch_errors::Batch;
+use crate::ui::batch_errors::{Batch, concurrently};
 use crate::ui::consent::{ShutdownPlan, with_consent};
 use crate::ui::kills::{self, Stopped};
-use crate::ui::rollout_progress::wait_for_removal;
+use crate::ui::rollout_progress::{until_interrupted, wait_for_removal};
 use crate::ui::{confirm, output};
 
 /// Options for `ctl stack rm`.
@@ -48,21 +51,77 @@ pub(crate) struct Remove {
     accept: AcceptFlag,
 }
 
+/// A stack whose removal has been requested.
+struct Removal {
+    stack: String,
+    services: Vec<String>,
+    /// The volumes to delete once the stack is gone.
+    volumes: Option<StackVolumes>,
+}
+
+impl Removal {
+    /// Waits until the stack is gone, and deletes its volumes. Returns the exit code for the volumes.
+    async fn finish(self, client: &Client) -> anyhow::Result<ExitCode> {
+        wait_for_removal(client, WatchRequest { stack: self.stack, ..Default::default() }).await?;
+        match self.volumes {
+            Some(volumes) => volumes.remove(&mut client.clone()).await,
+            None => Ok(ExitCode::SUCCESS),
+        }
+    }
+}
+
 impl Remove {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
         refuse_service_operand(client, "rm", &self.stacks).await?;
         let mut consent = self.confirm(client).await?;
 
         let mut outcome = Batch::new();
-        for stack in &self.stacks {
-            let volumes = match self.volumes {
-                true => Some(StackVolumes::load(client, stack, &[]).await?),
-                false => None,
-            };
+        let mut remaining = self.stacks.as_slice();
+        while !remaining.is_empty() {
+            let needs_specs = self.volumes || (remaining.len() > 1 && !self.detach);
+            let specs = if needs_specs { deployed_specs(client).await? } else { Vec::new() };
+            let (round, later) = remaining.split_at(rounds::first_size(&specs, remaining));
+            remaining = later;
 
             let started_at = SystemTime::now();
+            let removals = self.request(client, &specs, round, &mut consent, &mut outcome).await?;
+            if self.detach || removals.is_empty() {
+                continue;
+            }
+
+            let services: Vec<String> =
+                removals.iter().flat_map(|removal| removal.services.clone()).collect();
+            let code = self.finish(client, removals, &mut outcome).await?;
+            if code != ExitCode::SUCCESS {
+                return Ok(code);
+            }
+            kills::report(client, Stopped::Services(&services), started_at).await;
+        }
+        Ok(outcome.code)
+    }
+
+    /// Requests the removal of each of `stacks`. Returns the removals that have begun.
+    async fn request(
+        &self,
+        client: &mut Client,
+        specs: &[StackSpec],
+        stacks: &[String],
+        consent: &mut Consent,
+        outcome: &mut Batch,
+    ) -> anyhow::Result<Vec<Removal>> {
+        // An error between two requests would leave the volumes of the removed stacks behind.
+        let mut all_volumes = Vec::new();
+        for stack in stacks {
+            all_volumes.push(match self.volumes {
+                true => Some(StackVolumes::load(client, specs, stack, &[]).await?),
+                false => None,
+            });
+        }
+
+        let mut removals = Vec::new();
+        for (stack, volumes) in stacks.iter().zip(all_volumes) {
             let request = RemoveStackRequest { stack: stack.clone() };
-            let removed = with_consent(client, &mut consent, async |client| {
+            let removed = with_consent(client, consent, async |client| {
                 client.control.remove_stack(request.clone()).await
             })
             .await;
@@ -73,25 +132,30 @@ impl Remove {
                 }
                 removed => removed,
             };
+
             let Some(removed) = outcome.value(removed) else { continue };
             let services = removed.get_ref().services.clone();
             print_removed(stack, removed.into_inner())?;
+            removals.push(Removal { stack: stack.clone(), services, volumes });
+        }
+        Ok(removals)
+    }
 
-            if !self.detach {
-                let request = WatchRequest { stack: stack.clone(), ..WatchRequest::default() };
-                let code = self.timeout.limit(wait_for_removal(client, request)).await?;
-                if code != ExitCode::SUCCESS {
-                    return Ok(code);
-                }
-                kills::report(client, Stopped::Services(&services), started_at).await;
-            }
-            if let Some(volumes) = volumes
-                && volumes.remove(client).await? != ExitCode::SUCCESS
-            {
+    /// Finishes all `removals` concurrently. Returns the exit code of the wait.
+    async fn finish(
+        &self,
+        client: &Client,
+        removals: Vec<Removal>,
+        outcome: &mut Batch,
+    ) -> anyhow::Result<ExitCode> {
+        let finish = |removal: Removal| removal.finish(client);
+        let finished = concurrently(removals, finish, |result| {
+            if result? != ExitCode::SUCCESS {
                 outcome.code = ExitCode::FAILURE;
             }
-        }
-        Ok(outcome.code)
+            Ok(())
+        });
+        self.timeout.limit(until_interrupted(finished)).await
     }
 
     /// Returns the consent that the flags give.
@@ -124,8 +188,9 @@ impl Remove {
     async fn list_volumes(&self, client: &mut Client) -> anyhow::Result<bool> {
         let mut named = Vec::new();
         let mut anonymous = Vec::new();
+        let specs = deployed_specs(client).await?;
         for (index, stack) in self.stacks.iter().enumerate() {
-            let volumes = StackVolumes::load(client, stack, &self.stacks[..index]).await?;
+            let volumes = StackVolumes::load(client, &specs, stack, &self.stacks[..index]).await?;
             let description = volumes.describe(client).await?;
             named.extend(description.named);
             anonymous.extend(description.anonymous);
@@ -135,6 +200,12 @@ impl Remove {
         confirm::list("Data to delete", named.into_iter().chain(anonymous));
         Ok(has_named_volumes)
     }
+}
+
+/// Returns the specs of all stacks.
+async fn deployed_specs(client: &Client) -> Result<Vec<StackSpec>, Status> {
+    let stacks = client.list(ListStacksRequest::default()).await?;
+    Ok(stacks.into_iter().filter_map(|summary| summary.stack?.spec).collect())
 }
 
 fn print_removed(stack: &str, removed: RemoveStackResponse) -> anyhow::Result<()> {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use shoal_docker::filter::wildcard;
 use shoal_proto::v1::{
-    ClusterVolume, ClusterVolumeRequest, GetInfoRequest, ListNodesRequest, ListStacksRequest,
-    ListTasksRequest, ListVolumesRequest, NodeState, StackSpec, Volume, VolumeCopy, VolumeRequest,
+    ClusterVolume, ClusterVolumeRequest, GetInfoRequest, ListNodesRequest, ListTasksRequest,
+    ListVolumesRequest, NodeState, StackSpec, Volume, VolumeCopy, VolumeRequest,
 };
 use shoal_proto::volume::{anonymous_creator, copy_id};
 use tokio::time::{Instant, sleep};
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use crate::client::Client;
 use crate::command::volume::records;
 use crate::stream_resume::RETRY_INTERVAL;
-use crate::ui::batch_errors::Batch;
+use crate::ui::batch_errors::{Batch, concurrently};
 use crate::ui::output;
 
 /// How long to retry while the node still considers a volume in use by the removed tasks.
@@ -62,16 +62,17 @@ struct NodeVolumes {
 }
 
 impl StackVolumes {
-    /// Collects the volumes of `stack`. Call it before removing the stack. The stacks in
-    /// `removed_before` will be gone by then, so they do not keep a volume that they share.
+    /// Collects the volumes of `stack`, which is one of `specs`. Call it before removing the stack.
+    /// The stacks in `removed_before` will be gone by then, so they do not keep a volume that they
+    /// share.
     pub(super) async fn load(
         client: &mut Client,
+        specs: &[StackSpec],
         stack: &str,
         removed_before: &[String],
     ) -> Result<Self, Status> {
-        let stacks = client.list(ListStacksRequest::default()).await?;
-        let specs = stacks.into_iter().filter_map(|summary| summary.stack?.spec);
-        let (matching, others): (Vec<_>, Vec<_>) = specs
+        let (matching, others): (Vec<&StackSpec>, Vec<_>) = specs
+            .iter()
             .filter(|spec| !removed_before.contains(&spec.name))
             .partition(|spec| spec.name == stack);
         let Some(spec) = matching.first() else { return Ok(Self::default()) };
@@ -98,7 +99,7 @@ impl StackVolumes {
 
     /// Selects the stack's non-external volumes that no other stack declares. The label alone is
     /// not enough, because it names the last stack that mounted the volume.
-    fn created_by(spec: &StackSpec, others: &[StackSpec]) -> Self {
+    fn created_by(spec: &StackSpec, others: &[&StackSpec]) -> Self {
         let names = |external: bool| {
             let matching = spec.volumes.iter().filter(|volume| volume.external == external);
             matching.map(|volume| pattern(&volume.name)).collect::<Vec<_>>()
@@ -236,7 +237,7 @@ impl StackVolumes {
         let (nodes, on_removed_nodes) = self.find(client).await?;
         let mut outcome = Batch::new();
         for node in nodes {
-            let Some(mut client) = node.client.clone() else {
+            let Some(client) = &node.client else {
                 output::note(format!(
                     "error: cannot remove volumes from unreachable node {}; run this there \
                      later: ctl volume rm {}",
@@ -248,10 +249,15 @@ impl StackVolumes {
             };
 
             let from = if node.is_local { String::new() } else { format!(" from {}", node.name) };
-            for name in node.volumes.iter().map(|volume| &volume.name).chain(&node.anonymous) {
-                let removed = match remove(&mut client, name).await {
+            let names = node.volumes.iter().map(|volume| &volume.name).chain(&node.anonymous);
+            let delete = |name: String| async move {
+                let removed = remove(&mut client.clone(), &name).await;
+                (name, removed)
+            };
+            concurrently(names.cloned(), delete, |(name, removed)| {
+                let removed = match removed {
                     // The node deletes empty anonymous volumes with their tasks.
-                    Err(status) if status.code() == Code::NotFound => continue,
+                    Err(status) if status.code() == Code::NotFound => return Ok(()),
                     removed => removed.map_err(|status| {
                         Status::new(
                             status.code(),
@@ -259,8 +265,9 @@ impl StackVolumes {
                         )
                     }),
                 };
-                outcome.add(removed, |()| format!("Removing volume {name}{from}"))?;
-            }
+                outcome.add(removed, |()| format!("Removing volume {name}{from}"))
+            })
+            .await?;
         }
 
         for record in on_removed_nodes {
@@ -372,7 +379,7 @@ mod tests {
             Some(CloneOrigin { volumes: vec!["shop_wal".to_owned()], ..CloneOrigin::default() });
         let volumes = StackVolumes::created_by(
             &StackSpec { name: "shop".to_owned(), volumes, clone_origin, ..StackSpec::default() },
-            &[StackSpec {
+            &[&StackSpec {
                 volumes: vec![volume("shop_both-data", false), volume("{{.Service.Name}}", false)],
                 ..StackSpec::default()
             }],

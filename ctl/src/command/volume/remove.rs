@@ -1,29 +1,60 @@
 //! Implements `ctl volume rm`.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::bail;
 use shoal_docker::filter::volume::dependents;
 use shoal_proto::StatusExt;
-use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, NodeState, Volume};
+use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, NodeState, Volume, VolumeRequest};
 use tonic::{Code, Status};
 
 use super::{locate, records};
 use crate::client::Client;
-use crate::ui::batch_errors::Batch;
+use crate::ui::batch_errors::{Batch, concurrently};
 use crate::ui::confirm::accept;
 use crate::ui::output;
 
+/// A confirmed deletion of a volume on a node.
+struct Deletion {
+    node: Client,
+    request: VolumeRequest,
+}
+
+/// Asks all questions, and then deletes the volumes concurrently.
 pub(super) async fn run(
     client: &mut Client,
     volumes: Vec<String>,
     force: bool,
 ) -> anyhow::Result<ExitCode> {
+    // The deletion of one copy can make the next copy the last, which needs a question.
+    let round_size = if has_repeated_volume(&volumes) { 1 } else { usize::MAX };
+
     let mut outcome = Batch::new();
-    for name in volumes {
-        outcome.add(remove(client, &name, force).await, |()| name.clone())?;
+    for round in volumes.chunks(round_size) {
+        let mut prepared = Vec::new();
+        for name in round {
+            if let Some(deletion) = outcome.value(prepare(client, name, force).await) {
+                prepared.push((name.clone(), deletion));
+            }
+        }
+        concurrently(prepared, delete, |deleted| outcome.add(deleted, |name| name)).await?;
     }
     Ok(outcome.code)
+}
+
+/// Returns whether two of the arguments `NAME[@NODE]` have the same name.
+fn has_repeated_volume(arguments: &[String]) -> bool {
+    let names: BTreeSet<_> = arguments.iter().map(|text| text.split('@').next()).collect();
+    names.len() < arguments.len()
+}
+
+/// Carries out the deletion, if there is one. Returns `name`.
+async fn delete((name, deletion): (String, Option<Deletion>)) -> Result<String, Status> {
+    if let Some(Deletion { mut node, request }) = deletion {
+        node.volumes.remove_volume(request).await?;
+    }
+    Ok(name)
 }
 
 /// Warns and returns `true` if `volume` is a stale copy whose current copy may be lost.
@@ -58,8 +89,9 @@ async fn is_current_copy_unavailable(client: &mut Client, name: &str) -> Result<
     }))
 }
 
-/// Removes the volume or record `NAME[@NODE]`.
-async fn remove(client: &mut Client, text: &str, force: bool) -> anyhow::Result<()> {
+/// Finds the volume `NAME[@NODE]` and confirms its deletion. If the name has only a record, removes
+/// the record and returns `None`.
+async fn prepare(client: &mut Client, text: &str, force: bool) -> anyhow::Result<Option<Deletion>> {
     let (mut node, request) = locate::split(client, text);
     let mut found = node.volumes.inspect_volume(request.clone()).await;
     if found.as_ref().is_err_and(|status| status.code() == Code::NotFound)
@@ -78,7 +110,7 @@ async fn remove(client: &mut Client, text: &str, force: bool) -> anyhow::Result<
             if matches!(status.code(), Code::NotFound | Code::InvalidArgument)
                 || text.starts_with('/') =>
         {
-            return remove_record(client, text, force, status).await;
+            return remove_record(client, text, force, status).await.map(|()| None);
         }
         // A volume with unreadable metadata can still be removed.
         Err(_) if force => Volume::default(),
@@ -96,8 +128,7 @@ async fn remove(client: &mut Client, text: &str, force: bool) -> anyhow::Result<
     } else if warn_if_last_copy(client, &volume).await {
         accept(&format!("delete the stale copy of {name}"), force)?;
     }
-    node.volumes.remove_volume(request).await?;
-    Ok(())
+    Ok(Some(Deletion { node, request }))
 }
 
 /// Returns the copy to remove for a name that this node does not have.
