@@ -2,8 +2,8 @@
 //! ingress nodes and the leader's real rule.
 //!
 //! Visits arrive at random and have 5 requests. Half of the baseline errors belong to clients whose
-//! requests all fail, and 10% of the requests repeat a popular request. The update is stop-first: a
-//! slot has no task for 3 s, and its new task is then monitored for 5 s.
+//! requests all fail, and 10% of the requests repeat a popular request. The update is stop-first,
+//! at one of the two default paces. Each new task is monitored for 5 s.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, SystemTime};
 
 use shoal_core::clock_random::Context;
-use shoal_core::rules::traffic::{Judge, Reports, Subject, with_outcome};
+use shoal_core::rules::traffic::{Judge, Reports, Subject, is_doubtful, with_outcome};
 use shoal_proto::traffic::{Answer, TrafficCounter};
 use shoal_proto::v1::{TrafficReport, UpdateStatus};
 use shoal_proto::{NodeId, ServiceId};
@@ -36,7 +36,6 @@ const HAMMERED_REQUEST: u64 = POPULAR_REQUESTS;
 const HISTORY_SECONDS: f64 = 600.0;
 /// Shortens the history of busy sites, whose baseline is known well enough by then.
 const MAX_HISTORY_REQUESTS: f64 = 12_000.0;
-const GAP: Duration = Duration::from_secs(3);
 const MONITOR_PERIOD: Duration = Duration::from_secs(5);
 const WARM_UP: Duration = Duration::from_secs(20);
 /// The leader and each node act once a second, at different ticks.
@@ -56,6 +55,26 @@ pub enum Release {
     Hammered(u64),
 }
 
+/// How fast the update replaces the tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    /// A slot has no task for 3 s, and one task is monitored at a time.
+    Monitored,
+    /// A slot has no task for 1 s. The tasks have a health check, so two are monitored at a time
+    /// after the first, unless their answers are doubtful.
+    HealthChecked,
+}
+
+impl Pace {
+    /// Returns the time for which a slot has no task.
+    fn gap(self) -> Duration {
+        match self {
+            Self::Monitored => Duration::from_secs(3),
+            Self::HealthChecked => Duration::from_secs(1),
+        }
+    }
+}
+
 /// A site and its release.
 #[derive(Debug, Clone, Copy)]
 pub struct Scenario {
@@ -65,6 +84,7 @@ pub struct Scenario {
     /// Share of the requests that fail on every version.
     pub baseline: f64,
     pub replicas: usize,
+    pub pace: Pace,
 }
 
 /// The result of one deploy.
@@ -80,7 +100,7 @@ impl Scenario {
     /// Returns the [`Deploy::duration`] of an update that nothing judges.
     #[must_use]
     pub fn unjudged_duration(&self) -> Duration {
-        (GAP + MONITOR_PERIOD) * self.replicas as u32 - GAP
+        Self { release: Release::Good, rate: 0.0, ..*self }.deploy(0).duration
     }
 
     /// Simulates one deploy.
@@ -207,9 +227,10 @@ impl Site {
 
                 let verdict = leader.update.traffic;
                 let has_failed = verdict.is_some_and(|verdict| verdict.is_failure());
-                let is_complete = leader.update.hold.is_none() && self.advance_slots(now);
+                let is_complete =
+                    leader.update.hold.is_none() && self.advance_slots(leader.has_doubt, now);
                 if has_failed || is_complete {
-                    let duration = now - start - GAP;
+                    let duration = now - start - self.scenario.pace.gap();
                     return Deploy { was_held: verdict.is_some(), has_failed, duration };
                 }
             }
@@ -217,14 +238,22 @@ impl Site {
         }
     }
 
-    /// Stops the next old task once the new tasks have passed their monitor period. Returns whether
-    /// the update is complete.
-    fn advance_slots(&mut self, now: Duration) -> bool {
-        if self.slots.iter().flatten().any(|since| now < *since + MONITOR_PERIOD) {
+    /// Stops the next old task if the pace allows it. Returns whether the update is complete.
+    fn advance_slots(&mut self, has_doubt: bool, now: Duration) -> bool {
+        let started = || self.slots.iter().flatten();
+        let monitored = started().filter(|since| now < **since + MONITOR_PERIOD).count();
+        let is_proven = monitored < started().count();
+        let are_all_healthy = started().all(|since| *since <= now);
+
+        let pace = self.scenario.pace;
+        let trusts_health = pace == Pace::HealthChecked && is_proven && !has_doubt;
+        if monitored > usize::from(trusts_health && are_all_healthy) {
             return false;
         }
-        let Some(slot) = self.slots.iter_mut().find(|slot| slot.is_none()) else { return true };
-        *slot = Some(now + GAP);
+        match self.slots.iter_mut().find(|slot| slot.is_none()) {
+            Some(slot) => *slot = Some(now + pace.gap()),
+            None => return monitored == 0,
+        }
         false
     }
 
@@ -287,6 +316,7 @@ struct Leader {
     subject: Subject,
     judge: Judge,
     update: UpdateStatus,
+    has_doubt: bool,
 }
 
 impl Leader {
@@ -296,6 +326,7 @@ impl Leader {
             subject: Subject { spec_version: NEW_VERSION, ..Subject::default() },
             judge: Judge::new(Duration::ZERO, now),
             update: UpdateStatus::default(),
+            has_doubt: false,
         }
     }
 
@@ -307,6 +338,7 @@ impl Leader {
         }
 
         let evidence = self.reports.evidence(SERVICE, &self.subject, now);
+        self.has_doubt = is_doubtful(&evidence);
         if let Some(outcome) = self.judge.step(&self.update, &evidence, now, || rng.next()) {
             let context = Context { now: SystemTime::UNIX_EPOCH + now, random: &mut || 0 };
             self.update = with_outcome(&self.update, NEW_VERSION, outcome, &evidence, &context);

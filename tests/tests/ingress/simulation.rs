@@ -7,11 +7,13 @@
 
 use std::time::Duration;
 
-use shoal_tests::traffic_model::{Deploy, Release, Scenario};
+use shoal_tests::traffic_model::{Deploy, Pace, Release, Scenario};
 
 /// Requests a second at which good releases are deployed.
 const RATES: [f64; 4] = [0.2, 2.0, 20.0, 200.0];
-const REPLICAS: [usize; 2] = [1, 3];
+/// Numbers of replicas, and the pace of their update. The paces differ from three replicas on.
+const UPDATES: [(usize, Pace); 3] =
+    [(1, Pace::Monitored), (3, Pace::Monitored), (3, Pace::HealthChecked)];
 const USUAL_BASELINE: f64 = 0.01;
 /// The factor by which a sample is smaller than the full run.
 const SAMPLE_DIVISOR: u64 = 200;
@@ -19,9 +21,9 @@ const SAMPLE_DIVISOR: u64 = 200;
 #[test]
 fn release_that_fails_every_request_is_caught_in_time() {
     for (rate, seconds, missed_share) in [(2.0, 90, 0.1), (20.0, 45, 0.01)] {
-        for replicas in REPLICAS {
+        for (replicas, pace) in UPDATES {
             let release = Release::Failing(1.0);
-            let scenario = Scenario { release, rate, baseline: USUAL_BASELINE, replicas };
+            let scenario = Scenario { release, rate, baseline: USUAL_BASELINE, replicas, pace };
             let limit = Duration::from_secs(seconds);
             let is_missed = |deploy: &Deploy| !deploy.has_failed || deploy.duration > limit;
             let what = format!("{} not caught within {seconds} s", describe(scenario));
@@ -34,9 +36,12 @@ fn release_that_fails_every_request_is_caught_in_time() {
 #[test]
 fn release_that_fails_one_request_in_five_is_caught() {
     let release = Release::Failing(0.2);
-    let scenario = Scenario { release, rate: 20.0, baseline: USUAL_BASELINE, replicas: 3 };
-    let what = format!("{} not caught", describe(scenario));
-    assert_rare(&deploys(scenario), |deploy| !deploy.has_failed, 0.05, &what);
+    for pace in [Pace::Monitored, Pace::HealthChecked] {
+        let scenario =
+            Scenario { release, rate: 20.0, baseline: USUAL_BASELINE, replicas: 3, pace };
+        let what = format!("{} not caught", describe(scenario));
+        assert_rare(&deploys(scenario), |deploy| !deploy.has_failed, 0.05, &what);
+    }
 }
 
 #[test]
@@ -48,6 +53,10 @@ fn good_release_passes_and_is_rarely_held() {
         let deploys = deploys(scenario);
         let what = format!("{} held", describe(scenario));
         assert_rare(&deploys, |deploy| deploy.was_held, 0.03, &what);
+
+        let unjudged = scenario.unjudged_duration();
+        let what = format!("{} slowed", describe(scenario));
+        assert_rare(&deploys, |deploy| deploy.duration > unjudged, 0.15, &what);
         all.extend(deploys);
     }
     assert_passes(&all, "good releases");
@@ -72,8 +81,18 @@ fn outsider_with_many_addresses_fails_no_release() {
 
 #[test]
 fn release_without_traffic_or_errors_takes_no_longer() {
-    let silent = Scenario { release: Release::Failing(1.0), rate: 0.0, baseline: 0.0, replicas: 3 };
-    for scenario in sites(Release::Good, 0.0).chain([silent]) {
+    let release = Release::Failing(1.0);
+    let silent = UPDATES.map(|(replicas, pace)| Scenario {
+        release,
+        rate: 0.0,
+        baseline: 0.0,
+        replicas,
+        pace,
+    });
+    let seconds = silent.map(|scenario| scenario.unjudged_duration().as_secs());
+    assert_eq!(seconds, [5, 21, 12]);
+
+    for scenario in sites(Release::Good, 0.0).chain(silent) {
         for deploy in deploys(scenario) {
             assert!(!deploy.was_held, "{scenario:?}");
             assert_eq!(deploy.duration, scenario.unjudged_duration(), "{scenario:?}");
@@ -92,18 +111,18 @@ fn is_full_run() -> bool {
     std::env::var_os("SHOAL_SEEDS").is_some()
 }
 
-/// Returns the scenarios of `release` at every rate and number of replicas.
+/// Returns the scenarios of `release` at every rate, number of replicas and pace.
 fn sites(release: Release, baseline: f64) -> impl Iterator<Item = Scenario> {
     RATES.into_iter().flat_map(move |rate| {
-        REPLICAS.map(|replicas| Scenario { release, rate, baseline, replicas })
+        UPDATES.map(|(replicas, pace)| Scenario { release, rate, baseline, replicas, pace })
     })
 }
 
 fn describe(scenario: Scenario) -> String {
-    let Scenario { release, rate, baseline, replicas } = scenario;
+    let Scenario { release, rate, baseline, replicas, pace } = scenario;
     let release = format!("{release:?}");
     let baseline = baseline * 100.0;
-    format!("{release:<14} {rate:>3}/s, baseline {baseline:>2}%, replicas {replicas}:")
+    format!("{release:<14} {rate:>3}/s, baseline {baseline:>2}%, replicas {replicas}, {pace:?}:")
 }
 
 /// Runs the deploys of a scenario, fewer at high rates, and prints a row of the table.

@@ -95,6 +95,12 @@ impl TrafficWatches {
         Some(traffic::with_outcome(&service.update, version, outcome?, &watch.evidence, context))
     }
 
+    /// Returns whether the answers cast doubt on the new version of `service`.
+    pub(super) fn is_doubtful(&self, service: &Service) -> bool {
+        let watch = self.services.get(&service.id).filter(|watch| watch.is_about(service));
+        watch.is_some_and(|watch| traffic::is_doubtful(&watch.evidence))
+    }
+
     /// Returns when to judge `service` again if no event arrives first.
     pub(super) fn check_at(&self, service: &Service, now: SystemTime) -> Option<SystemTime> {
         let watch = self.services.get(&service.id)?;

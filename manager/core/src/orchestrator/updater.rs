@@ -4,7 +4,8 @@
 //! An update never leaves more slots without a running task than its parallelism. A slot counts
 //! against that limit until its new task runs successfully, including across retries, or until the
 //! progress deadline passes. If the user has set no pace and a task has passed its monitor period,
-//! one healthy task at a time counts before the end of that period.
+//! one healthy task at a time counts before the end of that period, unless the answers of the new
+//! version are doubtful.
 //!
 //! All inputs come from the tasks and [`UpdateStatus`], except for running and failure durations,
 //! which the leader tracks in memory.
@@ -96,6 +97,8 @@ struct Updater<'a> {
     in_progress: bool,
     /// Whether no node has the image that a rollback of the update would restore.
     lacks_earlier_image: bool,
+    /// Whether the new version fails more requests than the old, although too few for a hold.
+    has_doubtful_answers: bool,
 }
 
 fn is_rollback(service: &Service) -> bool {
@@ -164,8 +167,18 @@ pub(super) fn plan(
             .is_some_and(|earlier| leader_state.without_image.contains(&earlier.id));
     let now = context.now;
     let held_back = HeldBack::new(store, service, now);
-    let updater =
-        Updater { store, service, rules, held_back, began, now, in_progress, lacks_earlier_image };
+    let has_doubtful_answers = leader_state.traffic.is_doubtful(service);
+    let updater = Updater {
+        store,
+        service,
+        rules,
+        held_back,
+        began,
+        now,
+        in_progress,
+        lacks_earlier_image,
+        has_doubtful_answers,
+    };
 
     if service.is_updated() {
         leader_state.stop_tracking(slots.values().flatten().map(|task| task.id));

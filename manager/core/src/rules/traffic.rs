@@ -9,7 +9,7 @@ mod comparison;
 mod judge;
 mod reports;
 
-pub use judge::{Judge, with_outcome};
+pub use judge::{Judge, is_doubtful, with_outcome};
 pub use reports::{Evidence, Reports, Subject};
 
 #[cfg(test)]

@@ -32,7 +32,8 @@ impl Updater<'_> {
         }
 
         let is_proven = summary.good > 0;
-        let trusts_health = is_proven && !self.rules.is_paced_by_user && summary.failures() == 0;
+        let is_flawless = summary.failures() == 0 && !self.has_doubtful_answers;
+        let trusts_health = is_proven && is_flawless && !self.rules.is_paced_by_user;
         // A faster pace would let a version that fails after its health check reach every slot first.
         let trusted = usize::from(trusts_health && summary.healthy > 0);
         let down = summary.down - trusted;

@@ -14,6 +14,8 @@ use super::comparison::Threshold;
 use super::reports::Evidence;
 use crate::clock_random::Context;
 
+/// The difference between the requests of both versions that keeps an update from speeding up.
+const DOUBT: Threshold = Threshold { min_failures: 2, margin: 0.02, significance: 0.1 };
 /// The difference between the requests of both versions that holds an update.
 const SUSPICION: Threshold = Threshold { min_failures: 2, margin: 0.02, significance: 0.0003 };
 /// The difference between the votes of both versions that fails an update.
@@ -188,6 +190,13 @@ impl Judge {
     fn has_trial_lasted(&self, period: Duration, uptime: Duration) -> bool {
         self.trial.is_some_and(|trial| uptime >= trial.opened_at + period)
     }
+}
+
+/// Returns whether the new version may be worse, so that the update must give each task its whole
+/// monitor period. The last old task could otherwise stop before the answers justify a hold.
+#[must_use]
+pub fn is_doubtful(evidence: &Evidence) -> bool {
+    DOUBT.is_met(evidence.new, evidence.old)
 }
 
 fn is_suspicious(evidence: &Evidence) -> bool {

@@ -148,6 +148,23 @@ fn with_action(action: UpdateFailureAction) -> UpdateConfig {
 }
 
 #[test]
+fn failures_too_few_for_a_hold_keep_the_update_from_speeding_up() {
+    for (broken, serving) in [(vec![], [2, 2, 2, 1]), (vec![2], [2, 2, 1, 1])] {
+        let mut site = Site::new(4, UpdateConfig::default());
+        site.broken.clear();
+        site.deploy("app:2");
+        site.pass(3);
+
+        // Each task gets one request a second until the first monitor period ends.
+        site.rate = 4;
+        site.broken = broken;
+        site.pass(2);
+        assert!(!site.is_held());
+        assert_eq!(site.serving(), serving);
+    }
+}
+
+#[test]
 fn verdict_rolls_back_whatever_the_failure_ratio() {
     for replicas in [1, 3] {
         for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
