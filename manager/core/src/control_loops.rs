@@ -165,6 +165,14 @@ impl Control {
         for event in events {
             self.has_storage_changes |= volume::storage::is_affected_by(event);
             recorder::enqueue(store, event, &mut self.unrecorded);
+            if let Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) } = event
+                && new.is_healthy()
+                && !old.is_healthy()
+            {
+                // After a reboot or a stop, a service also waits for what its completed jobs need.
+                self.services.extend(self.dependents.all_dependents(store, &new.service_name));
+            }
+
             // Normal task progress in a settled service concerns only its dependents.
             if let Some(task) = event.progress()
                 && self.settled.contains(&task.service)

@@ -57,6 +57,20 @@ impl DependentIndex {
         self.dependents.get(name).into_iter().flatten().copied()
     }
 
+    /// Returns the services that depend on the service `name`, directly or through other services.
+    pub(super) fn all_dependents(&self, store: &Store, name: &str) -> BTreeSet<ServiceId> {
+        let mut found = BTreeSet::new();
+        let mut unvisited: Vec<ServiceId> = self.dependents(name).collect();
+        while let Some(id) = unvisited.pop() {
+            if found.insert(id)
+                && let Some(service) = store.service(id)
+            {
+                unvisited.extend(self.dependents(&service.spec.name));
+            }
+        }
+        found
+    }
+
     /// Returns the global services.
     pub(super) fn global(&self) -> impl Iterator<Item = ServiceId> {
         self.global.iter().copied()

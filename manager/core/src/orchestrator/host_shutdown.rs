@@ -21,7 +21,7 @@ use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 pub(super) const STOP_REASON: &str = "host shutdown";
 /// How long a task waits for a dependency whose host has not returned.
 const DEPENDENCY_HOST_TIMEOUT: Duration = Duration::from_secs(180);
-/// Interval between checks of other services, whose events do not queue the waiting service.
+/// Interval between checks of other services, not all of whose events queue the waiting service.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the names of the services that must outlive the tasks of `service`.

@@ -15,7 +15,8 @@ use super::{counts, dependency, stop};
 use crate::clock_random::Context;
 use crate::store::{Changes, Service, Store, Task};
 
-/// Interval between checks of an indirect dependency, whose events do not queue the service.
+/// Interval between checks of an indirect dependency, which queues the service only when one of its
+/// tasks becomes healthy.
 const INDIRECT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the service in the run state `state`.

@@ -125,6 +125,15 @@ fn completed_one_shot_is_not_rerun_but_still_orders_its_neighbors() {
         let mut leader = deployed(&spec);
         assert_eq!(run(&mut leader, ALL, Restarting), ["-web", "-db", "+db", "+web"]);
 
+        // The report that `db` is healthy releases `web`, without a timer.
+        run(&mut leader, ALL, Stopped);
+        set(&mut leader, ALL, Started).unwrap();
+        assert_eq!(step(&mut leader), "+db");
+        while leader.pass().0 {}
+        let web = lookup::task(&leader.cluster.store, "app_web.1").unwrap();
+        assert_eq!(web.desired, TaskState::Running);
+        assert_eq!(steps(&mut leader), ["+web"]);
+
         set_image(&mut spec, "once", "app:2");
         leader.deploy(&spec);
         while leader.pass().0 {}
