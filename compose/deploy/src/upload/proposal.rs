@@ -13,12 +13,35 @@ use super::environment::env_file_names;
 use super::limits;
 
 const BYTE_ORDER_MARK: &str = "\u{feff}";
+/// Maximum number of bytes of env files that one proposal parses and writes. A small request can name
+/// many files and variables, and its work delays all uploads and Git syncs.
+const MAX_EDITED_BYTES: usize = 8 << 20;
+
+/// Counts the bytes that a proposal has parsed and written.
+#[derive(Default)]
+struct Budget {
+    spent: usize,
+}
+
+impl Budget {
+    fn charge(&mut self, bytes: usize) -> Result<(), Status> {
+        self.spent += bytes;
+        if self.spent <= MAX_EDITED_BYTES {
+            return Ok(());
+        }
+        Err(Status::invalid_argument(format!(
+            "the change affects more than {} MiB of env files; edit the files directly",
+            MAX_EDITED_BYTES >> 20
+        )))
+    }
+}
 
 /// Answers `request`.
 ///
 /// # Errors
 ///
-/// Fails if the project exceeds the limits of an upload, or a file cannot hold the value.
+/// Fails if the project exceeds the limits of an upload, the change exceeds [`MAX_EDITED_BYTES`], or
+/// a file cannot hold the value.
 pub(super) fn propose(request: ProposeEditRequest) -> Result<ProposeEditResponse, Status> {
     let ProposeEditRequest { project, template, current, value, name, env_files } = request;
     let project = project.unwrap_or_default();
@@ -27,6 +50,7 @@ pub(super) fn propose(request: ProposeEditRequest) -> Result<ProposeEditResponse
     let is_raw: BTreeMap<&str, bool> =
         env_files.iter().map(|file| (file.path.as_str(), file.raw)).collect();
     let mut response = ProposeEditResponse::default();
+    let mut budget = Budget::default();
     let mut referenced = BTreeSet::<String>::new();
     let mut assigned = BTreeSet::<String>::new();
     for file in &project.files {
@@ -37,9 +61,12 @@ pub(super) fn propose(request: ProposeEditRequest) -> Result<ProposeEditResponse
         let Some(&raw) = is_raw.get(file.path.as_str()) else { continue };
         let format = if raw { Format::Raw } else { Format::Compose };
         let edited = match &value {
-            Some(value) => {
-                change(file, &text, format, [name.as_str(), current.as_str(), value.as_str()])?
-            }
+            Some(value) => change(
+                file,
+                format,
+                [name.as_str(), current.as_str(), value.as_str()],
+                &mut budget,
+            )?,
             None => dotenv::remove(&text, format, &name).map(|text| with_text(file, &text)),
         };
         response.env_files.extend(edited);
@@ -58,7 +85,7 @@ pub(super) fn propose(request: ProposeEditRequest) -> Result<ProposeEditResponse
         let mut project = project;
         for (name, value) in &response.assignments {
             let old = parsed.expansion(name, &current).unwrap_or_default();
-            assign(&mut project, name, old, value)?;
+            assign(&mut project, name, old, value, &mut budget)?;
         }
         response.assigned_project = Some(project);
     }
@@ -71,6 +98,7 @@ fn assign(
     name: &str,
     current: &str,
     value: &str,
+    budget: &mut Budget,
 ) -> Result<(), Status> {
     let paths: Vec<String> = if project.variables.contains_key(name) {
         Vec::new()
@@ -80,8 +108,7 @@ fn assign(
 
     for path in paths.iter().rev() {
         let Some(file) = project.files.iter_mut().find(|file| file.path == *path) else { continue };
-        let text = decode(&file.content).unwrap_or_default();
-        if let Some(edited) = change(file, &text, Format::Compose, [name, current, value])? {
+        if let Some(edited) = change(file, Format::Compose, [name, current, value], budget)? {
             *file = edited;
             return Ok(());
         }
@@ -90,16 +117,19 @@ fn assign(
     Ok(())
 }
 
-/// Returns `file`, whose contents are `text`, with another value, if it assigns the variable.
+/// Returns `file` with another value, if it assigns the variable.
 fn change(
     file: &ProjectFile,
-    text: &str,
     format: Format,
     [name, current, value]: [&str; 3],
+    budget: &mut Budget,
 ) -> Result<Option<ProjectFile>, Status> {
-    let changed = dotenv::change(text, format, name, current, value).map_err(|error| {
+    budget.charge(file.content.len())?;
+    let text = decode(&file.content).unwrap_or_default();
+    let changed = dotenv::change(&text, format, name, current, value).map_err(|error| {
         Status::invalid_argument(format!("cannot set {name} in {}: {error}", file.path))
     })?;
+    budget.charge(changed.as_ref().map_or(0, String::len))?;
     Ok(changed.map(|text| with_text(file, &text)))
 }
 
@@ -141,6 +171,37 @@ mod tests {
             let variables = [(name.to_owned(), value.to_owned())].into();
             let changed = new_tag(ComposeProject { variables, ..project.clone() });
             assert_eq!((&changed.files, changed.variables["TAG"].as_str()), (&files, "3"));
+        }
+    }
+
+    #[test]
+    fn a_small_request_cannot_cause_much_output_or_parsing() {
+        let paths = Vec::from_iter((0..500).map(|number| number.to_string()));
+        let files = paths.iter().map(|path| file(path, "A=1\n")).collect();
+        let named = |path: &String| EnvFileReference { path: path.clone(), raw: false };
+        let many_files = ProposeEditRequest {
+            project: Some(ComposeProject { files, ..ComposeProject::default() }),
+            name: "A".to_owned(),
+            current: "1".to_owned(),
+            value: Some("x".repeat(200_000)),
+            env_files: paths.iter().map(named).collect(),
+            ..ProposeEditRequest::default()
+        };
+        let many_passes = ProposeEditRequest {
+            project: Some(ComposeProject {
+                files: vec![file("big", &format!("#{}\n", "x".repeat(1 << 20)))],
+                env_files: vec!["big".to_owned(); 32],
+                ..ComposeProject::default()
+            }),
+            template: "$A".to_owned(),
+            current: "1".to_owned(),
+            value: Some("2".to_owned()),
+            ..ProposeEditRequest::default()
+        };
+
+        for request in [many_files, many_passes] {
+            let refusal = propose(request).unwrap_err();
+            assert!(refusal.message().contains("more than 8 MiB"), "{refusal}");
         }
     }
 
