@@ -17,8 +17,8 @@ use shoal_docker::filter::{Filter, FilterError, has_label, passes_filters};
 use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
-    GetInfoRequest, GetNodeRequest, ListNodesRequest, ListTasksRequest, ManagerState, Node,
-    NodeAvailability, NodeRole, Resources, UpdateNodeRequest,
+    GetInfoRequest, GetNodeRequest, HealthState, HealthVerdict, ListNodesRequest, ListTasksRequest,
+    ManagerState, Node, NodeAvailability, NodeRole, Resources, UpdateNodeRequest,
 };
 use tonic::Status;
 
@@ -325,6 +325,11 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     if nodes.iter().all(|node| node.edge.is_none()) {
         shown.retain(|field| *field != "Edge");
     }
+    // The other columns show every state but this one.
+    let states = nodes.iter().filter_map(|node| node.health.as_ref());
+    if states.map(HealthVerdict::state).any(|state| state == HealthState::Alert) {
+        shown.push("State");
+    }
     args.ids.print_fitted(Table { shown: &shown, ..TABLE }, &optional, &rows, &nodes)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -337,6 +342,7 @@ const TABLE: Table<'_> = Table {
         ("Hostname", "NAME"),
         ("Condition", "STATUS"),
         ("Status", "STATUS"),
+        ("State", "STATE"),
         ("Availability", "AVAILABILITY"),
         ("Role", "ROLE"),
         ("Edge", "EDGE"),
@@ -389,6 +395,7 @@ fn row(node: &Node, current_id: &str) -> Row {
         "Hostname": &spec.name,
         "Condition": condition,
         "Status": state,
+        "State": node.health.clone().unwrap_or_default().label,
         "Availability": output::capitalized(&spec.availability().to_string()),
         "Role": role,
         "Edge": if node.edge == Some(false) { "no" } else { "yes" },

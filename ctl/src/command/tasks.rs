@@ -11,8 +11,8 @@ use shoal_docker::object;
 use shoal_docker::status::{desired, health, name_of, state};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    Health, ListNodesRequest, ListTasksRequest, ManualState, Node, NodeState, OomKills, Task,
-    TaskActivity, TaskState,
+    Health, HealthState, HealthVerdict, ListNodesRequest, ListTasksRequest, ManualState, Node,
+    OomKills, Task, TaskActivity, TaskState,
 };
 
 use super::ListArgs;
@@ -56,16 +56,8 @@ const ERROR_WIDTH: usize = 60;
 /// Width to which the current state's detail is truncated.
 const STATE_WIDTH: usize = 140;
 
-/// Nodes keyed by ID.
-type Nodes = BTreeMap<String, ListedNode>;
-
-/// The node details needed to list a task.
-#[derive(Debug, Clone, Default)]
-struct ListedNode {
-    name: String,
-    /// `None` for a node that has left the cluster.
-    state: Option<NodeState>,
-}
+/// Node names keyed by ID.
+type Nodes = BTreeMap<String, String>;
 
 /// Lists the tasks of all requests together.
 pub(super) async fn list(
@@ -101,12 +93,9 @@ async fn find(
     let nodes = client.list(ListNodesRequest::default()).await?;
     let mut notes = port_conflicts::messages(&tasks, &nodes);
     notes.extend(closed_ports::messages(client, &publishing_services(&tasks)).await);
-    let listed = |node: Node| {
-        let state = node.status.map(|status| status.state());
-        (node.id, ListedNode { name: node.spec.unwrap_or_default().name, state })
-    };
+    let listed = |node: Node| (node.id, node.spec.unwrap_or_default().name);
     let nodes: Nodes = nodes.into_iter().map(listed).collect();
-    let is_node = |name: &str| nodes.values().any(|node| node.name == name);
+    let is_node = |name: &str| nodes.values().any(|node| node == name);
     for Filter { value, .. } in listing.filter.iter().filter(|filter| filter.key == "node") {
         // A task can be on a node that has left the cluster.
         let mut ids = nodes.keys().chain(tasks.iter().map(|task| &task.node_id));
@@ -115,9 +104,7 @@ async fn find(
         }
     }
 
-    tasks.retain(|task| {
-        filter::matches(&listing.filter, task, &node_of(task, &nodes).name, is_node)
-    });
+    tasks.retain(|task| filter::matches(&listing.filter, task, node_of(task, &nodes), is_node));
     notes.extend(failing_health_checks(&tasks));
     Ok(TaskList { tasks, nodes, notes })
 }
@@ -153,10 +140,9 @@ fn failing_health_checks(tasks: &[Task]) -> Vec<String> {
     notes.into_values().flatten().collect()
 }
 
-/// Returns a task's node. A node that has left the cluster is named by its ID.
-fn node_of(task: &Task, nodes: &Nodes) -> ListedNode {
-    let gone = || ListedNode { name: task.node_id.clone(), state: None };
-    nodes.get(&task.node_id).cloned().unwrap_or_else(gone)
+/// Returns the name of a task's node. A node that has left the cluster is named by its ID.
+fn node_of<'a>(task: &'a Task, nodes: &'a Nodes) -> &'a str {
+    nodes.get(&task.node_id).unwrap_or(&task.node_id)
 }
 
 impl TaskList {
@@ -168,7 +154,7 @@ impl TaskList {
             let mut name = name_of(task);
             if listing.no_resolve {
                 name = format!("{}.{}", task.service_id, task.slot);
-                node.name.clone_from(&task.node_id);
+                node = &task.node_id;
             }
             // Indent older tasks of a slot under the newest, as Docker does.
             let is_table = matches!(listing.ids.listing.format, Format::Table);
@@ -177,7 +163,7 @@ impl TaskList {
                 false => name.clone(),
             };
             previous_name = name;
-            rows.push(row(task, shown, &node, listing.no_trunc));
+            rows.push(row(task, shown, node, listing.no_trunc));
         }
         let optional = ["ID", "DesiredState", "Image"];
         match listing.no_trunc {
@@ -218,12 +204,13 @@ const TABLE: Table<'_> = Table {
     ],
 };
 
-fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
+fn row(task: &Task, name: String, node: &str, no_trunc: bool) -> Row {
     let status = task.status();
     let container = task.spec().container();
     // If the node is down or its state unknown, the task's last reported status is outdated.
-    let is_lost = node.state == Some(NodeState::Down) && !state(task).is_terminal();
-    let is_unknown = node.state == Some(NodeState::Unknown) && !state(task).is_terminal();
+    let verdict = task.health.as_ref().map(HealthVerdict::state);
+    let is_lost = verdict == Some(HealthState::Lost);
+    let is_unknown = verdict == Some(HealthState::Unknown);
 
     let lost_reason = if is_lost { "node is unreachable" } else { "" };
     let is_unhealthy = state(task) == TaskState::Running && status.health() == Health::Unhealthy;
@@ -247,7 +234,7 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
             true => container.image.as_str(),
             false => image_name::without_digest(&container.image),
         },
-        "Node": &node.name,
+        "Node": node,
         "DesiredState": capitalized(&desired(task).to_string()),
         "CurrentState": if is_unknown { "Unknown".to_owned() } else { current(task, no_trunc) },
         "Health": health(task).to_string(),
@@ -365,14 +352,13 @@ mod tests {
         let mut failed = task(TaskState::Failed, "failed");
         let error = "health check failed: exit code 1: connecting\ntrying again\nrefused\n";
         failed.status.get_or_insert_default().error = error.to_owned();
-        let shown =
-            |no_trunc| row(&failed, String::new(), &ListedNode::default(), no_trunc).cell("Error");
+        let shown = |no_trunc| row(&failed, String::new(), "", no_trunc).cell("Error");
         assert_eq!(shown(false), "health check failed: … refused");
         assert_eq!(shown(true), error);
         assert_eq!(output::summarize("one line", 60), "one line");
         let mut waits = task(TaskState::Starting, &format!("health check: {}", "x\n".repeat(4000)));
         waits.status.get_or_insert_default().set_activity(TaskActivity::AwaitingHealthCheck);
-        let row = row(&waits, String::new(), &ListedNode::default(), false);
+        let row = row(&waits, String::new(), "", false);
         assert_eq!(row.cell("CurrentState"), "Starting (health check: … x)");
     }
 
@@ -393,16 +379,15 @@ mod tests {
     fn error_column_shows_stop_reason() {
         let mut stopped = task(TaskState::Shutdown, "");
         stopped.stop_reason = "its node is drained".to_owned();
-        let on = |state| ListedNode { name: "w1".to_owned(), state: Some(state) };
-        let reason =
-            |task: &Task| row(task, String::new(), &on(NodeState::Ready), false).cell("Error");
+        let reason = |task: &Task| row(task, String::new(), "w1", false).cell("Error");
         assert_eq!(reason(&stopped), "its node is drained");
-        let lost =
-            |state| row(&task(state, ""), String::new(), &on(NodeState::Down), false).cell("Error");
-        assert_eq!(lost(TaskState::Running), "node is unreachable");
-        assert_eq!(lost(TaskState::Complete), "");
-        let restored =
-            row(&task(TaskState::Running, ""), String::new(), &on(NodeState::Unknown), false);
+        let judged = |state: HealthState| Task {
+            health: Some(HealthVerdict { state: state.into(), ..HealthVerdict::default() }),
+            ..task(TaskState::Running, "")
+        };
+        assert_eq!(reason(&judged(HealthState::Lost)), "node is unreachable");
+        assert_eq!(reason(&judged(HealthState::Running)), "");
+        let restored = row(&judged(HealthState::Unknown), String::new(), "w1", false);
         assert_eq!(restored.cell("CurrentState"), "Unknown");
         stopped.status.get_or_insert_default().error = "exit code 1".to_owned();
         assert_eq!(reason(&stopped), "exit code 1");
@@ -422,7 +407,7 @@ mod tests {
             status.killed_after = Some(shoal_proto::ProtoDuration { seconds: 10, nanos: 0 });
             status.set_host_shutdown(host_shutdown);
 
-            let shown = row(&killed, String::new(), &ListedNode::default(), false).cell("Error");
+            let shown = row(&killed, String::new(), "", false).cell("Error");
             assert_eq!(shown, format!("{cause}killed after stop_grace_period (10s)"));
         }
     }
@@ -438,8 +423,7 @@ mod tests {
         };
         let mut running = task(TaskState::Running, "running");
         running.ports = vec![ingress, host(9090, 90), host(0, 80)];
-        let ports =
-            |task: &Task| row(task, String::new(), &ListedNode::default(), false).cell("Ports");
+        let ports = |task: &Task| row(task, String::new(), "", false).cell("Ports");
         assert_eq!(ports(&running), "*:9090->90/tcp");
         running.status.get_or_insert_default().ports = vec![host(32_768, 80)];
         assert_eq!(ports(&running), "*:9090->90/tcp,*:32768->80/tcp");

@@ -31,7 +31,7 @@ pub struct RaftGroup {
     pub voters: BTreeSet<u64>,
 }
 
-/// Converts a node to its API form, adding its manager status and capacity.
+/// Converts a node to its API form, adding its manager status, capacity and health.
 #[must_use]
 pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
     let mut view = v1::Node::from(node);
@@ -52,6 +52,7 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
     view.reserved = Some(capacity.reserved);
     view.free = Some(capacity.free);
     view.free_generic_resources = capacity.free_generic;
+    view.health = Some(health::node::judge(store, node));
     view
 }
 
@@ -72,7 +73,7 @@ pub fn service(store: &Store, service: &Service) -> v1::Service {
     v1::Service { revisions: revisions.collect(), ..with_vip_details(store, service.into()) }
 }
 
-/// Converts a task, adding its IPv6 addresses and its revision.
+/// Converts a task, adding its IPv6 addresses, its revision and its health.
 #[must_use]
 pub fn task(store: &Store, task: &Task, omit_spec: bool) -> v1::Task {
     let networks = task.networks.iter().map(|held| {
@@ -88,7 +89,14 @@ pub fn task(store: &Store, task: &Task, omit_spec: bool) -> v1::Task {
         .revisions(task.service)
         .rfind(|revision| revision.spec_version == task.spec_version)
         .map_or(0, |revision| revision.id.number);
-    v1::Task { spec, revision, networks: networks.collect(), ..Task::wire_without_spec(task) }
+    let health = Some(health::task::judge(store, task));
+    v1::Task {
+        spec,
+        revision,
+        health,
+        networks: networks.collect(),
+        ..Task::wire_without_spec(task)
+    }
 }
 
 fn with_vip_details(store: &Store, mut service: v1::Service) -> v1::Service {
@@ -142,10 +150,12 @@ pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
     }
 }
 
-/// Converts a volume record, adding the status of its mirror.
+/// Converts a volume record, adding its health and the status of its mirror.
 #[must_use]
 pub fn volume(store: &Store, volume: &Volume) -> v1::ClusterVolume {
-    v1::ClusterVolume { mirror_status: mirror::status(store, volume), ..volume.without_secret() }
+    let mirror_status = mirror::status(store, volume);
+    let health = Some(health::volume::judge(store, volume, mirror_status.as_ref()));
+    v1::ClusterVolume { mirror_status, health, ..volume.without_secret() }
 }
 
 /// Returns the status of each volume that has or asks for a mirror, by name.

@@ -7,8 +7,7 @@ use std::process::ExitCode;
 use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
-    ClusterVolume, ListNodesRequest, ListVolumesRequest, NodeError, Volume, VolumePhase,
-    VolumeState,
+    ClusterVolume, HealthState, ListNodesRequest, ListVolumesRequest, NodeError, Volume,
 };
 use shoal_rpc::client::ALL_NODES;
 
@@ -53,7 +52,7 @@ struct NodeVolumes {
 struct Entry<'a> {
     volume: Volume,
     node: String,
-    status: &'static str,
+    status: String,
     /// The record, if this is its current copy.
     record: Option<&'a ClusterVolume>,
 }
@@ -75,7 +74,8 @@ pub(super) async fn run(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCo
 /// Returns the volumes of all nodes by node ID.
 async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, NodeVolumes>> {
     let members = client.list(ListNodesRequest::default()).await?;
-    let request = ListVolumesRequest { sizes: true, node: ALL_NODES.to_owned() };
+    let request =
+        ListVolumesRequest { sizes: true, node: ALL_NODES.to_owned(), node_timeout: None };
     let listed = client.volumes.list_volumes(request).await?.into_inner();
 
     let mut nodes = BTreeMap::new();
@@ -134,8 +134,7 @@ fn take_primary<'a>(
     nodes: &mut BTreeMap<String, NodeVolumes>,
 ) -> Entry<'a> {
     let node = nodes.get_mut(&record.node_id);
-    // `None` if the record's node was removed from the cluster.
-    let is_reachable = node.as_ref().map(|node| node.is_reachable);
+    let is_reachable = node.as_ref().is_some_and(|node| node.is_reachable);
     let is_shared = record.storage.as_ref().is_some_and(|storage| storage.shared);
     let is_current = |volume: &Volume| {
         let is_same_copy = is_shared || volume.copy_id == record.copy_id;
@@ -146,18 +145,19 @@ fn take_primary<'a>(
         Some(node.volumes.swap_remove(index))
     });
 
-    let has_failed =
-        record.operation.as_ref().is_some_and(|last| last.phase() == VolumePhase::Failed);
-    let status = match (record.state(), is_reachable) {
+    let verdict = record.health.clone().unwrap_or_default();
+    let status = match verdict.state() {
         _ if is_shared => "shared",
-        (VolumeState::Removed, _) => "deleted",
-        (VolumeState::New, None) if has_failed => "failed",
-        (VolumeState::New | VolumeState::Reset | VolumeState::Adopting, _) => "pending",
-        (VolumeState::Ready, None) => "node removed",
-        (VolumeState::Ready, Some(false)) => "unreachable",
-        (VolumeState::Ready, _) if found.is_some() || records::is_path(record) => "current",
-        (VolumeState::Ready, _) => "missing",
-    };
+        HealthState::Deleted
+        | HealthState::Failed
+        | HealthState::Pending
+        | HealthState::NodeRemoved => verdict.label.as_str(),
+        // The rest is what this listing has found on the node.
+        _ if !is_reachable => "unreachable",
+        _ if found.is_some() || records::is_path(record) => "current",
+        _ => "missing",
+    }
+    .to_owned();
 
     let volume = found.unwrap_or_else(|| placeholder_volume(record.name.clone()));
     let volume = Volume { services: records::services(record), ..volume };
@@ -181,7 +181,12 @@ fn take_standby<'a>(
         services: records::services(record),
         ..placeholder_volume(record.name.clone())
     };
-    Some(Entry { volume, node: standby.node_name.clone(), status: "standby", record: None })
+    Some(Entry {
+        volume,
+        node: standby.node_name.clone(),
+        status: "standby".to_owned(),
+        record: None,
+    })
 }
 
 /// Marks the record's stale copies, because a node that is down has not marked its copy yet.
@@ -202,7 +207,7 @@ fn unrecorded<'a>(volume: Volume, node: &str) -> Entry<'a> {
         (false, false) => "untracked",
     };
     let volume = Volume { services: Vec::new(), ..volume };
-    Entry { volume, node: node.to_owned(), status, record: None }
+    Entry { volume, node: node.to_owned(), status: status.to_owned(), record: None }
 }
 
 /// Returns the services that use a volume, followed by the containers that are not their tasks.
@@ -223,7 +228,7 @@ fn row(entry: &Entry<'_>) -> Row {
     let fields = object! {
         "Name": &volume.name,
         "Node": &entry.node,
-        "Status": entry.status,
+        "Status": &entry.status,
         "Mirror": entry.record.and_then(records::protection).unwrap_or_default(),
         "Verified": entry.record.and_then(records::last_verification).unwrap_or_default(),
         "Size": if is_measured { ByteSize(volume.size).to_string() } else { "N/A".to_owned() },

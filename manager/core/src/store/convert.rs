@@ -305,6 +305,7 @@ impl Task {
             strict_mounts: false,
             stop_grace_period: None,
             revision: 0,
+            health: None,
             waiting_for: task.waiting_for.clone(),
             generic_resources: task.generic_resources.clone(),
             stop_reason: task.stop_reason.clone(),

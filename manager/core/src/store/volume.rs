@@ -443,6 +443,7 @@ impl From<&Volume> for v1::ClusterVolume {
             mirror_bytes: volume.mirror_bytes,
             mirror: volume.mirror.clone(),
             mirror_status: None,
+            health: None,
             anonymous_mounts: volume.anonymous_mounts.clone(),
             empty: volume.empty,
             replacements: volume.replacements.clone(),

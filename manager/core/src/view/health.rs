@@ -1,10 +1,13 @@
-//! Derives the one verdict on a service or stack that all clients show.
+//! Derives the one verdict on a service, stack, task, node or volume that all clients show.
 //!
 //! A verdict depends only on the store, so every manager gives the same, and a watch sends it when it
 //! changes. What takes time to judge, such as a crash loop, comes from the leader's alerts.
 
+pub(super) mod node;
+pub(super) mod task;
 #[cfg(test)]
 mod tests;
+pub(super) mod volume;
 
 use shoal_proto::v1::{
     AlertCondition, AlertSeverity, Health, HealthLevel, HealthState, HealthVerdict, RunState,
@@ -176,18 +179,10 @@ impl Judge<'_> {
 
     fn alert_verdict(&self, alert: &Alert) -> HealthVerdict {
         if self.has_overcome(alert.condition) {
-            return verdict(HealthState::Recovering);
+            verdict(HealthState::Recovering)
+        } else {
+            of_alert(alert)
         }
-
-        let level = match alert.severity {
-            AlertSeverity::Critical => HealthLevel::Critical,
-            _ => HealthLevel::Warning,
-        };
-        let label = match alert.condition {
-            AlertCondition::OomKill => "out of memory".to_owned(),
-            other => other.name().trim_start_matches("service_").replace('_', " "),
-        };
-        HealthVerdict { level: level.into(), label, ..verdict(HealthState::Alert) }
     }
 
     /// Returns whether the problem of an alert has ended. The leader resolves the alert only after a
@@ -202,7 +197,8 @@ impl Judge<'_> {
         let is_up = counts.running >= counts.desired && self.tasks().all(works);
         match condition {
             AlertCondition::ServiceUnhealthy | AlertCondition::ServiceUnschedulable => is_up,
-            // Every replacement of a task that has exited counts a failure, even in a slow loop.
+            // A slow loop is up between its exits, so only the healthy minute shows that it has
+            // ended by itself. Every replacement of a task that has exited counts a failure.
             AlertCondition::CrashLoop => is_up && self.tasks().all(|task| task.failures == 0),
             AlertCondition::ServiceDown => {
                 counts.running > 0 && cutover::of(store, service).is_none()
@@ -243,6 +239,18 @@ impl Judge<'_> {
     }
 }
 
+fn of_alert(alert: &Alert) -> HealthVerdict {
+    let level = match alert.severity {
+        AlertSeverity::Critical => HealthLevel::Critical,
+        _ => HealthLevel::Warning,
+    };
+    let label = match alert.condition {
+        AlertCondition::OomKill => "out of memory".to_owned(),
+        other => other.name().trim_start_matches("service_").replace('_', " "),
+    };
+    HealthVerdict { level: level.into(), label, ..verdict(HealthState::Alert) }
+}
+
 /// Returns the first of the verdicts with the highest level.
 fn most_urgent(first: HealthVerdict, others: impl Iterator<Item = HealthVerdict>) -> HealthVerdict {
     others.fold(first, |worst, next| if next.level() > worst.level() { next } else { worst })
@@ -267,18 +275,40 @@ fn level(state: HealthState) -> HealthLevel {
         | State::Idle
         | State::Completed
         | State::Scheduled
-        | State::Suspended => HealthLevel::Inactive,
-        State::Running => HealthLevel::Good,
+        | State::Suspended
+        | State::Paused
+        | State::ShutDown
+        | State::Drained => HealthLevel::Inactive,
+        State::Running | State::Ready => HealthLevel::Good,
         State::Starting
         | State::Updating
         | State::UpdateHeld
         | State::RollingBack
         | State::Restarting
         | State::Stopping
-        | State::Recovering => HealthLevel::Changing,
-        State::UpdatePaused | State::Retrying | State::Pending | State::Alert => {
-            HealthLevel::Warning
-        }
-        State::Unhealthy | State::Exited | State::Lost => HealthLevel::Critical,
+        | State::Recovering
+        | State::ShuttingDown
+        | State::Draining
+        | State::Busy => HealthLevel::Changing,
+        State::UpdatePaused
+        | State::Retrying
+        | State::Pending
+        | State::Alert
+        | State::Unknown
+        | State::Waiting
+        | State::Unschedulable
+        | State::CannotEncrypt
+        | State::BackupFailed => HealthLevel::Warning,
+        State::Unhealthy
+        | State::Exited
+        | State::Lost
+        | State::Failed
+        | State::OutOfMemory
+        | State::Down
+        | State::Deleted
+        | State::NodeRemoved
+        | State::Unreachable
+        | State::Unavailable
+        | State::FilesystemProblem => HealthLevel::Critical,
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use shoal_proto::NodeId;
 use shoal_proto::v1::{AlertCondition, TaskState};
 
 use super::Subject;
@@ -118,16 +119,33 @@ impl Affected<'_> {
                 let nodes = self.store.nodes().map(|node| Key::Node(node.id));
                 self.subjects.extend(nodes.filter_map(Subject::from_key));
             }
-            // Tasks on a down node do not count as running.
             Event::Put { old: Some(Object::Node(old)), new: Object::Node(new) }
                 if old.status.state != new.status.state =>
             {
-                let services = self.store.node_tasks(new.id).map(|task| Key::Service(task.service));
-                self.subjects.extend(services.filter_map(Subject::from_key));
+                self.add_node_dependents(new.id);
+            }
+            Event::Put { old: None, new: Object::Node(node) }
+            | Event::Deleted(Object::Node(node)) => self.add_node_dependents(node.id),
+            // A volume names its services, whose stacks decide who sees it.
+            Event::Put { old: None, new: Object::Service(service) }
+            | Event::Deleted(Object::Service(service)) => {
+                let volumes = self.store.service_volumes(&service.spec.name);
+                let keys = volumes.map(|volume| Key::Volume(volume.id));
+                self.subjects.extend(keys.filter_map(Subject::from_key));
             }
             _ => {}
         }
         event.objects().for_each(|object| self.add_object(object));
+    }
+
+    /// Adds the objects whose counts or health depend on the state of a node.
+    fn add_node_dependents(&mut self, node: NodeId) {
+        let store = self.store;
+        let tasks = store.node_tasks(node);
+        let of_tasks = tasks.flat_map(|task| [Key::Task(task.id), Key::Service(task.service)]);
+        let volumes = store.volumes().filter(|volume| volume.node == Some(node));
+        let keys = of_tasks.chain(volumes.map(|volume| Key::Volume(volume.id)));
+        self.subjects.extend(keys.filter_map(Subject::from_key));
     }
 
     fn add_object(&mut self, object: &Object) {
@@ -138,7 +156,11 @@ impl Affected<'_> {
             Object::StackRevision(revision) => {
                 self.subjects.extend(Subject::from_key(Key::Stack(revision.id.stack)));
             }
-            Object::Alert(alert) => self.subjects.extend(affected_service(store, alert)),
+            Object::Alert(alert) => {
+                self.subjects.extend(affected_service(store, alert));
+                let node = alert.subject.id.parse().ok().and_then(|id| store.node(id));
+                self.subjects.extend(node.and_then(|node| Subject::from_key(Key::Node(node.id))));
+            }
             Object::Task(_) | Object::Revision(_) => self.add_references(object),
             Object::Service(service) => {
                 self.add_references(object);

@@ -37,7 +37,7 @@ impl StackScope<'_> {
     fn filter_objects(&self, method: &str, message: &[u8]) -> Result<Vec<u8>, DecodeError> {
         match method {
             "Watch" => edit(message, |batch: &mut v1::WatchResponse| {
-                batch.events.retain_mut(|event| self.filter_watched(event));
+                batch.events.iter_mut().for_each(|event| self.reduce_watched(event));
             }),
             "ListGitSources" => edit(message, |list: &mut v1::ListGitSourcesResponse| {
                 list.sources.retain(|source| self.has_stack(&source.stack));
@@ -95,36 +95,14 @@ impl StackScope<'_> {
         }
     }
 
-    /// Reduces an event of a watch, and returns whether it is sent. A removal has only a random ID,
-    /// and its object's stack is no longer known, so all removals are sent.
-    fn filter_watched(&self, event: &mut v1::WatchEvent) -> bool {
-        let (store, id) = (self.store, event.id.as_str());
+    /// Reduces an object that the handler of a watch has [selected](Self::has_watched).
+    fn reduce_watched(&self, event: &mut v1::WatchEvent) {
         match &mut event.object {
-            None => true,
-            Some(Object::Node(node)) => {
-                reduce_node(node);
-                true
-            }
-            Some(Object::Stack(_)) => self.has_stack_id(id.parse().ok()),
-            Some(Object::Network(network)) => self.has_stack_id(network.stack_id.parse().ok()),
-            Some(Object::Service(summary)) => {
-                let service = summary.service.as_ref();
-                self.has_stack_id(service.and_then(|service| service.stack_id.parse().ok()))
-            }
-            Some(Object::Task(_)) => self.has_task(id),
-            Some(Object::Volume(_)) => {
-                let volume = id.parse().ok().and_then(|id| store.volume(id));
-                volume.is_some_and(|volume| self.has_volume(volume))
-            }
+            Some(Object::Node(node)) => reduce_node(node),
             Some(Object::Secret(summary) | Object::Config(summary)) => {
-                summary.services.retain(|service| self.has_service(service));
-                let payload = id.parse().ok().and_then(|id| store.payload(id));
-                payload.is_some_and(|payload| self.has_payload(payload))
+                self.hide_other_users(std::iter::once(summary));
             }
-            Some(Object::Alert(alert)) => {
-                alert.subject.as_ref().is_some_and(|subject| self.has_stack(&subject.stack))
-            }
-            Some(Object::GitSource(source)) => self.has_stack(&source.stack),
+            _ => {}
         }
     }
 }
@@ -190,6 +168,7 @@ fn reduce_node(node: &mut v1::Node) {
         status: Some(v1::NodeStatus { state, ..Default::default() }),
         leader: full.leader,
         manager: full.manager,
+        health: full.health,
         ..Default::default()
     };
 }

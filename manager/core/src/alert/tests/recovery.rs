@@ -69,6 +69,18 @@ fn alert_outlasts_a_deploy_until_the_new_task_is_healthy_for_a_minute() {
 }
 
 #[test]
+fn crash_loop_is_not_recovering_just_because_its_next_task_runs() {
+    let mut fixture = Fixture::upgraded();
+    (1..=3).for_each(|number| fixture.set_task(number, &web(), TaskState::Failed, |_| ()));
+    assert_eq!(fixture.during(100), ["crash_loop"]);
+
+    fixture.set_task(4, &web(), TaskState::Running, |task| task.failures = 1);
+    assert_eq!(fixture.after(59), ["crash_loop"]);
+    assert_eq!(fixture.label(), "crash loop");
+    assert_eq!(fixture.after(1), NONE);
+}
+
+#[test]
 fn task_that_passes_its_health_check_again_needs_a_healthy_minute() {
     let mut fixture = Fixture::upgraded();
     fixture.set_task(1, &web(), TaskState::Running, unhealthy);
