@@ -39,6 +39,8 @@ pub struct DeployOptions {
     pub relocate_paths: bool,
     /// Whether volumes that no longer have `x-shoal-mirror` may lose their mirrors.
     pub remove_mirrors: bool,
+    /// Whether the services and containers that a user has stopped stay stopped.
+    pub keep_stopped: bool,
     /// Decisions about mounted files, by path relative to the project directory.
     pub files: shoal_proto::v1::FileChoices,
     /// The choice for volumes that several replicas write to and for which none has been made.
@@ -301,6 +303,7 @@ fn new_request(
         registry_auths,
         relocate_paths: options.relocate_paths,
         remove_mirrors: options.remove_mirrors,
+        keep_stopped: options.keep_stopped,
         volume_replicas: options.volume_replicas.into(),
         expected_revision: options.expected_revision,
         source: Some(stored),

@@ -204,6 +204,7 @@ pub(crate) fn deploy_options(
         prune: options.prune,
         relocate_paths: false,
         remove_mirrors: options.remove_mirrors,
+        keep_stopped: options.keep_stopped,
         files: options.files.clone().unwrap_or_default(),
         volume_replicas: VolumeReplicas::Unspecified,
         send_credentials: false,

@@ -281,6 +281,7 @@ pub(super) fn deploy_options(info: &GetInfoResponse) -> DeployOptions {
         prune: false,
         relocate_paths: false,
         remove_mirrors: false,
+        keep_stopped: false,
         files: FileChoices::default(),
         // Under Compose, the replicas of a service share its named volumes.
         volume_replicas: VolumeReplicas::Shared,

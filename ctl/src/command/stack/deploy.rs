@@ -214,6 +214,7 @@ impl Deploy {
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
             relocate_paths: self.relocate_paths,
             remove_mirrors: self.remove_mirrors,
+            keep_stopped: false,
             files: self.choices.files(),
             volume_replicas: self.volume_replicas.choice(),
             send_credentials: self.with_registry_auth,

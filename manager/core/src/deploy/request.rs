@@ -50,7 +50,7 @@ pub fn decide_deploy(
     merged.warnings.extend(confined.into_iter().map(Advice::from));
     let mut summary = deploy_stack(store, merged.spec, request.prune, context, changes)?;
 
-    if request.git_sync != 0 {
+    if request.git_sync != 0 || request.keep_stopped {
         keep_stopped(store, &mut summary, changes);
     }
     cutover::apply(store, request.cutover.as_ref(), changes)?;

@@ -167,6 +167,27 @@ export const steps: Steps = {
     assert.equal(await inNotes("cat /motd; printenv MODE || true"), "b\r\nc");
   },
 
+  "a form leaves the other services as they are": async (ui) => {
+    const service =
+      "{image: busybox, command: sleep 3600, init: true, env_file: env, deploy: {replicas: 1}}";
+    writeFile("trio/env", "MODE=file\n");
+    await deploy("trio", `services: {a: ${service}, b: ${service}, c: ${service}}`);
+    await ctl("service", "stop", "trio_b");
+    await ctl("service", "scale", "trio_c=2");
+
+    await openForm(ui, "trio_a", "Change MODE");
+    await ui.field("Remove the variable").check();
+    await ui.button("Review").click();
+    await ui.field("Also remove it from b, c").check();
+    await ui.confirm("Review");
+    await ui.sees("service trio_b stays stopped", ui.dialog);
+    await deployPlan(ui);
+    const format = "{{.Name}} {{.Replicas}}";
+    const replicas = await ctl("stack", "services", "--format", format, "trio");
+    assert.match(replicas, /trio_b 0\/.*trio_c 2\/2/s);
+    await ctl("stack", "rm", "--accept", "lost-source", "trio");
+  },
+
   "bring a draft up to date": async (ui) => {
     await ui.visit("/deploy/notes?file=motd.txt");
     await ui.edit("draft", "motd.txt");

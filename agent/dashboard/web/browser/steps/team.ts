@@ -124,6 +124,26 @@ export const steps: Steps = {
       await assert.rejects(whoAmI("ann"), /ctl context login/);
     }),
 
+  "save an untouched expiry": async (ui) => {
+    const name = "bartholomew.featherstonehaugh@engineering.example.test";
+    await ui.visit("/team");
+    await ui.button("Invite").click();
+    await ui.field("Name").fill(name);
+    await ui.field("Role").selectOption("Deployer");
+    await ui.field("Stacks").fill("preview-*");
+    await ui.field("Grants").fill("domain=*.shop.example.test");
+    await ui.field("Days until their access ends").fill("7");
+    await ui.confirm("Create link");
+    await ui.button("Done").click();
+    await ui.sees("in 7 days", ui.row(name));
+    await ui.capture("team-users");
+    await act(ui, name, "Expiry");
+    await ui.confirm("Save");
+    await ui.sees("is unchanged");
+    await ui.sees("in 7 days", ui.row(name));
+    await ctl("user", "rm", name);
+  },
+
   "edit the role of a token": async (ui) => {
     await createToken("pipeline", "deployer");
     await ui.link("Tokens").click();

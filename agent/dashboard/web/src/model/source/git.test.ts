@@ -109,9 +109,23 @@ test("a mounted .env with stored values cannot get into a patch", () => {
 test("a variable that arrives through .env is removed from the source", async () => {
   const files = { "compose.yaml": web("env_file: .env"), ".env": "KEY\n" };
   const { git, project } = stackOf(files, { variables: ["KEY"] });
-  const edited = await removeGitEnvironment(answering({}), git, project, "web", "KEY");
+  const edited = await removeGitEnvironment(answering({}), git, project, {
+    service: "web",
+    name: "KEY",
+  });
   const change = gitChange(git, project, edited);
   assert.deepEqual([change.patch, change.request.removeVariables], ["", ["KEY"]]);
+});
+
+test("a stored variable that another service reads is not removed unasked", async () => {
+  const compose = "services: {web: {env_file: .env}, job: {env_file: .env}}";
+  const files = { "compose.yaml": compose, ".env": "KEY\n" };
+  const { git, project } = stackOf(files, { variables: ["KEY"] });
+  const removed = removeGitEnvironment(answering({}), git, project, {
+    service: "web",
+    name: "KEY",
+  });
+  await assert.rejects(removed, { others: ["job"] });
 });
 
 test("an env file that the repository lacks is stored", () => {

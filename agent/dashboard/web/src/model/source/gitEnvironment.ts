@@ -7,11 +7,13 @@ import { secretFileName } from "./git";
 import { type Proposal, type Propose, withEnvFiles } from "./proposal";
 import {
   type Alternative,
+  checkNotShared,
   envFilesOf,
   environmentsWith,
   removeEnvironment,
   templateOf,
   type VariableChange,
+  type VariableRemoval,
   withEntry,
   withoutVariable,
 } from "./service";
@@ -147,16 +149,17 @@ export async function removeGitEnvironment(
   propose: Propose,
   git: GitSource,
   project: ComposeProject,
-  service: string,
-  name: string,
+  removal: VariableRemoval,
 ): Promise<ComposeProject> {
+  const { service, name } = removal;
   const readsStored = envFilesOf(project, service).some(({ path }) =>
     isProjectEnvFile(project, path),
   );
   if (!readsStored || !git.variables.includes(name))
-    return removeEnvironment(propose, project, service, name);
+    return removeEnvironment(propose, project, removal);
 
-  const { project: result, isReferenced } = await withoutVariable(propose, project, service, name);
+  checkNotShared(project, removal, (path) => isProjectEnvFile(project, path));
+  const { project: result, isReferenced } = await withoutVariable(propose, project, removal);
   if (isReferenced)
     throw new Error(
       `${name} is a stored variable, and other settings refer to it. Remove those references in the editor first.`,

@@ -23,7 +23,7 @@ import {
   sourceHost,
   unpublishPort,
 } from "./routes";
-import { removeEnvironment, setEnvironment, setImage } from "./service";
+import { removeEnvironment, setEnvironment, setImage, withReplicas } from "./service";
 import { withUploads } from "./upload";
 import { asList, getIn, readYaml } from "./yamlValue";
 
@@ -79,10 +79,13 @@ test("a variable changes in the file that decides its value", async () => {
   };
   assert.deepEqual(await set("A"), { main: web("environment: [A=p$$w, B=1]") });
   assert.deepEqual(await set("B"), { override: web("environment: {B: p$$w}") });
-  assert.deepEqual(changes(project, await removeEnvironment(answering(), project, "web", "B")), {
-    main: web("environment: [A=1]"),
-    override: web("environment: {}"),
-  });
+  assert.deepEqual(
+    changes(project, await removeEnvironment(answering(), project, { service: "web", name: "B" })),
+    {
+      main: web("environment: [A=1]"),
+      override: web("environment: {}"),
+    },
+  );
 });
 
 test("a variable of an included service changes in its last env file", async () => {
@@ -98,16 +101,42 @@ test("a variable of an included service changes in its last env file", async () 
   assert.deepEqual(changes(project, edit?.project), { "a/last": "A=2" });
 });
 
+test("a variable leaves a shared env file only with consent", async () => {
+  const services =
+    "web: {env_file: env}, job: {env_file: env}, own: {env_file: env, environment: [A=1]}";
+  const project = projectOf({ main: `services: {${services}}`, env: "A=0" });
+  const propose = answering({ envFiles: [fileOf("env", "")] });
+  const removal = { service: "web", name: "A" };
+  await assert.rejects(removeEnvironment(propose, project, removal), { others: ["job"] });
+
+  const edited = await removeEnvironment(propose, project, { ...removal, fromAll: true });
+  assert.deepEqual(changes(project, edited), { env: "" });
+});
+
+test("a scale by hand is written only over a plain number", () => {
+  const project = projectOf({ main: web("deploy: {replicas: 1}") });
+  assert.deepEqual(changes(project, withReplicas(project, [["web", 3]])), {
+    main: web("deploy: {replicas: 3}"),
+  });
+  for (const settings of ["image: a", "deploy: {replicas: $N}"]) {
+    const other = projectOf({ main: web(settings) });
+    assert.equal(withReplicas(other, [["web", 3]]), other);
+  }
+});
+
 test("a removed variable does not fall back to an env file", async () => {
   const project = projectOf({ main: web("env_file: env, environment: [A=1, B=1]"), env: "A=0" });
   const propose: Propose = (request) => {
     assert.deepEqual(request.envFiles, [{ path: "env", raw: false }]);
     return answering({ envFiles: [fileOf("env", "")] })(request);
   };
-  assert.deepEqual(changes(project, await removeEnvironment(propose, project, "web", "A")), {
-    main: web("env_file: env, environment: [B=1]"),
-    env: "",
-  });
+  assert.deepEqual(
+    changes(project, await removeEnvironment(propose, project, { service: "web", name: "A" })),
+    {
+      main: web("env_file: env, environment: [B=1]"),
+      env: "",
+    },
+  );
 });
 
 test("a second domain gets every path with its own rules", async () => {
@@ -149,7 +178,10 @@ test("a variable that other settings refer to stays in its env file", async () =
     ".env": "DATA=/srv",
   });
   const propose = answering({ envFiles: [fileOf(".env", "")], referencedVariables: ["DATA"] });
-  await assert.rejects(removeEnvironment(propose, project, "web", "DATA"), /refer to it/);
+  await assert.rejects(
+    removeEnvironment(propose, project, { service: "web", name: "DATA" }),
+    /refer to it/,
+  );
 });
 
 test("a backup policy converts a bind mount to the long syntax", () => {

@@ -110,13 +110,47 @@ export async function setEnvironment(
   return [{ label, project: withEnvFiles(project, [file]) }, ...direct];
 }
 
+/** The removal of an environment variable from a service. */
+export interface VariableRemoval {
+  service: string;
+  name: string;
+  /** Whether other services that read the same env file may lose it too. */
+  fromAll?: boolean;
+}
+
+/** A removal would also take the variable from `others`. */
+export class SharedVariableError extends Error {
+  readonly others: string[];
+
+  constructor(name: string, others: string[]) {
+    super(`${name} comes from an env file that other services read too: ${others.join(", ")}.`);
+    this.others = others;
+  }
+}
+
+/** Fails if other services get the variable only from the env files that `isEdited` accepts. */
+export function checkNotShared(
+  project: ComposeProject,
+  { service, name, fromAll }: VariableRemoval,
+  isEdited: (path: string) => boolean,
+) {
+  const all = definitionsOf(project, "services").flatMap(({ value }) => Object.keys(value ?? {}));
+  const others = [...new Set(all)].filter(
+    (other) =>
+      other !== service &&
+      environmentsWith(project, other, name).length === 0 &&
+      envFilesOf(project, other).some(({ path }) => isEdited(path)),
+  );
+  if (others.length > 0 && !fromAll) throw new SharedVariableError(name, others);
+}
+
 /** Removes a variable from a service's `environment` and its env files, if they have it. */
 export async function withoutVariable(
   propose: Propose,
   original: ComposeProject,
-  service: string,
-  name: string,
+  removal: VariableRemoval,
 ) {
+  const { service, name } = removal;
   let project = original;
   for (const place of environmentsWith(original, service, name)) {
     const rest = Array.isArray(place.value)
@@ -132,17 +166,31 @@ export async function withoutVariable(
     throw new Error(
       `${name} is in an env file, and other settings refer to it. Remove those references in the editor first.`,
     );
+  checkNotShared(original, removal, (path) => proposal.envFiles.some((file) => file.path === path));
   return { project: withEnvFiles(project, proposal.envFiles), isReferenced };
 }
 
 export async function removeEnvironment(
   propose: Propose,
   original: ComposeProject,
-  service: string,
-  name: string,
+  removal: VariableRemoval,
 ) {
-  const { project } = await withoutVariable(propose, original, service, name);
-  if (project === original) throw notFound(name);
+  const { project } = await withoutVariable(propose, original, removal);
+  if (project === original) throw notFound(removal.name);
+  return project;
+}
+
+/** Returns `project` with the numbers of `replicas` by service, where a file has a plain number. */
+export function withReplicas(
+  original: ComposeProject,
+  replicas: [service: string, count: number][],
+) {
+  let project = original;
+  for (const [service, count] of replicas) {
+    const place = definitionsOf(project, "services", service, "deploy", "replicas").at(-1);
+    const isPlain = /^\d+$/.test(String(place?.value));
+    if (place && isPlain && Number(place.value) !== count) project = write(project, place, count);
+  }
   return project;
 }
 

@@ -33,14 +33,17 @@ export function PolicyDialog({ policy }: { policy?: BackupPolicy }) {
   const [rotateKey, setRotateKey] = useState(false);
   const save: SubmitHandler = async (field) => {
     const credentials = field("credentials").replaceAll("\r", "").trim();
+    // An empty field keeps the cluster's value, which may have changed since the form was opened.
+    const changed = (value: string, initial?: string) => (value === initial ? "" : value);
+    const newLocation = changed(location.trim(), before.location);
     const { recoveryKey, warnings, started } = await api.backupPolicies.setBackupPolicy({
       policy: {
-        repository: { location: location.trim() },
-        schedule: field("schedule"),
-        timeZone: field("zone"),
+        repository: newLocation ? { location: newLocation } : undefined,
+        schedule: changed(field("schedule"), policy?.schedule),
+        timeZone: changed(field("zone"), policy && (policy.timeZone || "UTC")),
         keep: keep === before.keep ? {} : parseRetention(keep.trim()),
       },
-      keepAll: keep.trim() === "all",
+      keepAll: changed(keep.trim(), before.keep) === "all",
       credentials: credentials ? new TextEncoder().encode(credentials) : undefined,
       recoveryKey: field("key").trim(),
       rotateKey,

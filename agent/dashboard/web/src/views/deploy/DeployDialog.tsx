@@ -110,7 +110,7 @@ export function DeployDialog({ planned: initial, isForm, onDeployed, children }:
           Syncing from Git is suspended. Resuming it undoes this change, unless you also commit it.
         </Notice>
       )}
-      {stopped.length > 0 && (
+      {stopped.length > 0 && !draft.options.keepStopped && (
         <Notice tone="warning">A deploy also starts stopped services: {stopped.join(", ")}</Notice>
       )}
       {children?.(draft, replan)}

@@ -30,7 +30,13 @@ export interface Draft {
   baseRevision: bigint;
   baseProject: ComposeProject;
   project: ComposeProject;
-  options: { prune: boolean; resolveImages: boolean; files?: FileChoices; secrets?: SecretChoice };
+  options: {
+    prune: boolean;
+    resolveImages: boolean;
+    files?: FileChoices;
+    secrets?: SecretChoice;
+    keepStopped?: boolean;
+  };
   /** Set if the project was generated from a template, with passwords for this stack name. */
   template?: { title: string; notes: string[] };
 }

@@ -1,7 +1,8 @@
 // Chooses the source that a form edits.
 
 import { api } from "@/api/client";
-import { StackRolloutState } from "@/generated";
+import { type ComposeProject, StackRolloutState } from "@/generated";
+import { withReplicas } from "@/model/source/service";
 import { cluster } from "@/state/cluster";
 import type { Draft } from "@/views/deploy/draft";
 import { planDraft } from "@/views/deploy/plan";
@@ -32,4 +33,20 @@ export async function rolledBackSource(latest: Draft) {
     if (project && (await isRunning({ ...latest, project }))) return { revision, project };
   }
   return undefined;
+}
+
+/** Writes each scale by hand into the source, so that a form does not undo it. */
+export function withManualScales(stack: string, project: ComposeProject): ComposeProject {
+  const scaled = (cluster.stacks.named(stack)?.drift ?? []).filter(
+    ({ kind, keys, uploaded }) =>
+      kind === "service" && !uploaded && keys.includes("deploy.replicas"),
+  );
+  const replicas = scaled.flatMap(({ name }): [string, number][] => {
+    const service = cluster.services.named(name);
+    const mode = service?.spec?.mode?.mode;
+    return service && mode?.case === "replicated"
+      ? [[service.shortName, Number(mode.value.replicas)]]
+      : [];
+  });
+  return withReplicas(project, replicas);
 }

@@ -6,13 +6,14 @@ import { type ComposeProject, DiagnosticSeverity, type GitSource } from "@/gener
 import { nameOf } from "@/model/objects";
 import type { Propose } from "@/model/source/proposal";
 import type { Alternative } from "@/model/source/service";
-import { cluster } from "@/state/cluster";
+import { cluster, stackNameOf } from "@/state/cluster";
+import { isStopped } from "@/state/status";
 import { Notice } from "@/ui/states";
 import { DeployDialog } from "@/views/deploy/DeployDialog";
 import { activeGitSource, loadDraft } from "@/views/deploy/draft";
 import { planDraft } from "@/views/deploy/plan";
 import { AlternativeField } from "./AlternativeField";
-import { rolledBackSource } from "./base";
+import { rolledBackSource, withManualScales } from "./base";
 import { CommitDialog } from "./CommitDialog";
 
 /** Stands in for a Git source's variable whose value the API does not return. */
@@ -55,11 +56,15 @@ async function reviewEdit(
   { onDeployed, missingGrants }: ReviewOptions,
 ) {
   const draft = await loadSource(stack);
+  draft.options.keepStopped = cluster.services.list.some(
+    (service) => stackNameOf(service) === stack && isStopped(service),
+  );
   const git = activeGitSource(stack);
   const restored = git ? undefined : await rolledBackSource(draft);
   const original = restored?.project ?? draft.project;
   for (const name of git?.variables ?? []) original.variables[name] ??= UNKNOWN_VALUE;
-  const edited = await edit(original, git);
+  const scaled = git ? original : withManualScales(stack, original);
+  const edited = await edit(scaled, git);
   const alternatives = Array.isArray(edited) ? edited : [{ label: "", project: edited }];
   const project = alternatives[0]?.project ?? original;
   if (git)
@@ -86,6 +91,11 @@ async function reviewEdit(
           {restored && (
             <Notice tone="neutral">
               {`The stack runs revision ${restored.revision} again, so this change starts from its source, not from that of revision ${draft.baseRevision}.`}
+            </Notice>
+          )}
+          {scaled !== original && (
+            <Notice tone="neutral">
+              The source also gets the number of replicas that was set by hand, so that it stays.
             </Notice>
           )}
           <AlternativeField

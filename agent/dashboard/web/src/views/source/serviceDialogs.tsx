@@ -1,8 +1,14 @@
 import { useState } from "preact/hooks";
 import type { Service } from "@/generated";
+import { withLineEndingsOf } from "@/model/lineEndings";
 import { nameOf } from "@/model/objects";
 import { removeGitEnvironment, setGitEnvironment } from "@/model/source/gitEnvironment";
-import { removeEnvironment, setEnvironment, setImage } from "@/model/source/service";
+import {
+  removeEnvironment,
+  SharedVariableError,
+  setEnvironment,
+  setImage,
+} from "@/model/source/service";
 import { stackNameOf } from "@/state/cluster";
 import { FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { Checkbox, InputField, TextField } from "@/ui/fields";
@@ -41,6 +47,7 @@ export function ImageDialog({ service }: { service: Service }) {
 export function VariableDialog({ service, name }: { service: Service; name?: string }) {
   const reviewEdit = useReviewEdit();
   const [remove, setRemove] = useState(false);
+  const [sharers, setSharers] = useState<string[]>([]);
   const valueOfVariable = (key = "") =>
     service.spec?.task?.container?.env
       .find((entry) => entry.startsWith(`${key}=`))
@@ -49,17 +56,18 @@ export function VariableDialog({ service, name }: { service: Service; name?: str
     const key = name ?? field("name").trim();
     if (!/^[^\s=$]+$/.test(key)) throw new Error("A name cannot contain spaces, = or $");
     const { shortName } = service;
-    const change = {
-      service: shortName,
-      name: key,
-      current: valueOfVariable(key),
-      value: field("value"),
-    };
+    const current = valueOfVariable(key);
+    const value = withLineEndingsOf(current, field("value"));
+    const change = { service: shortName, name: key, current, value };
+    const removal = { service: shortName, name: key, fromAll: field("fromAll") !== "" };
     return reviewEdit(stackNameOf(service), (project, git) => {
-      if (git && remove) return removeGitEnvironment(propose, git, project, shortName, key);
+      if (git && remove) return removeGitEnvironment(propose, git, project, removal);
       if (git) return setGitEnvironment(propose, git, project, change);
-      if (remove) return removeEnvironment(propose, project, shortName, key);
+      if (remove) return removeEnvironment(propose, project, removal);
       return setEnvironment(propose, project, change);
+    }).catch((error) => {
+      if (error instanceof SharedVariableError) setSharers(error.others);
+      throw error;
     });
   };
   return (
@@ -83,6 +91,9 @@ export function VariableDialog({ service, name }: { service: Service; name?: str
           checked={remove}
           onChange={() => setRemove(!remove)}
         />
+      )}
+      {remove && sharers.length > 0 && (
+        <Checkbox label={`Also remove it from ${sharers.join(", ")}`} name="fromAll" required />
       )}
     </FormDialog>
   );

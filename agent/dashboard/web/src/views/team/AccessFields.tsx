@@ -33,7 +33,7 @@ export const ACCESS_COLUMNS: Column<{ access?: Access }>[] = [
     cell: ({ access }) =>
       coversAllStacks(access) ? "All stacks" : <Tags values={access?.stacks ?? []} />,
   },
-  { title: "Grants", cell: ({ access }) => <Tags values={access?.grants ?? []} /> },
+  { title: "Grants", kind: "text", cell: ({ access }) => <Tags values={access?.grants ?? []} /> },
 ];
 
 /** Reads the values of `AccessFields`. */

@@ -33,7 +33,7 @@ function actions(account: UserAccount) {
     />
   );
   return (
-    <>
+    <div class="button-grid">
       {method === LoginMethod.INVITATION && (
         <>
           <DialogButton variant="quiet" dialog={edit}>
@@ -50,13 +50,15 @@ function actions(account: UserAccount) {
       <DialogButton variant="quiet" dialog={<RemoveUserDialog account={account} />}>
         Remove
       </DialogButton>
-    </>
+    </div>
   );
 }
 
 const COLUMNS: Column<UserAccount>[] = [
-  { title: "Name", cell: ({ name }) => name },
-  { title: "Login", cell: ({ method }) => (method === LoginMethod.OIDC ? "SSO" : "Invitation") },
+  {
+    title: "Name",
+    cell: ({ name, method }) => (method === LoginMethod.OIDC ? `${name} (SSO)` : name),
+  },
   ...ACCESS_COLUMNS,
   { title: "Status", cell: status },
   { title: "Expires", cell: expiry },

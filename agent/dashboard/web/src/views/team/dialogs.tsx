@@ -1,3 +1,4 @@
+import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { type LoginLink, LoginMethod, type UserAccount } from "@/generated";
 import { cluster } from "@/state/cluster";
@@ -8,7 +9,7 @@ import { InputField, SelectField } from "@/ui/fields";
 import { Notice } from "@/ui/states";
 import { Time } from "@/ui/text";
 import { AccessFields, readAccess } from "./AccessFields";
-import { readLifetime } from "./expiry";
+import { readLifetime, remainingDays } from "./expiry";
 import { withRemainingSources } from "./remainingSources";
 
 const LIFETIME_SECONDS = {
@@ -40,20 +41,24 @@ function LifetimeField({ initial }: { initial: keyof typeof LIFETIME_SECONDS }) 
   );
 }
 
-function AccessDaysField() {
+function AccessDaysField({ initial }: { initial?: string }) {
   return (
     <InputField
       label="Days until their access ends"
       name="days"
       type="number"
       min={1}
+      defaultValue={initial}
       hint="Leave empty for access that never expires."
     />
   );
 }
 
-export function ExpiryDialog({ account: { name, access } }: { account: UserAccount }) {
+export function ExpiryDialog({ account: { name, access, expiresAt } }: { account: UserAccount }) {
+  const [initial] = useState(() => remainingDays(expiresAt));
   const submit: SubmitHandler = async (field) => {
+    if (field("days") === initial) return `The expiry of ${name} is unchanged`;
+
     // Zero removes the expiry.
     const accessExpiresIn = readLifetime(field("days")) ?? { seconds: 0n };
     await api.users.updateUser({ name, access, previousAccess: access, accessExpiresIn });
@@ -61,7 +66,7 @@ export function ExpiryDialog({ account: { name, access } }: { account: UserAccou
   };
   return (
     <FormDialog title={`Change the expiry of ${name}`} submitLabel="Save" onSubmit={submit}>
-      <AccessDaysField />
+      <AccessDaysField initial={initial} />
       <p class="muted">If their access has already ended, they also need a new link.</p>
     </FormDialog>
   );

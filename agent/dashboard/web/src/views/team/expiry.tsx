@@ -10,6 +10,13 @@ export function readLifetime(days: string) {
   return Number(days) ? { seconds: BigInt(Number(days) * SECONDS_PER_DAY) } : undefined;
 }
 
+/** Returns the value of a field for days that stands for `expiresAt`, rounded up. */
+export function remainingDays(expiresAt?: Timestamp): string {
+  if (!expiresAt) return "";
+  const seconds = Math.max(timestampMs(expiresAt) - Date.now(), 0) / 1000;
+  return String(Math.ceil(seconds / SECONDS_PER_DAY));
+}
+
 /** Shows when the access of a token or a user ends. */
 export function expiry({ expiresAt }: { expiresAt?: Timestamp }) {
   if (!expiresAt) return "Never";
