@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { literalPattern } from "./logSearch";
+import { findMatch, literalPattern } from "./logSearch";
 
 const matches = (text: string, line: string) =>
   new RegExp(literalPattern(text).replace("(?i)", ""), "i").test(line);
@@ -22,4 +22,12 @@ test("letters outside ASCII are spelled in both cases", () => {
 test("an empty search has no pattern, and a long search stays within the limit", () => {
   assert.equal(literalPattern(""), "");
   assert.equal(literalPattern("a ".repeat(100)), `(?i)${"a ".repeat(100)}`);
+});
+
+test("a pattern is found anywhere in a long line", () => {
+  const line = `${"x".repeat(10_000)} Error 503`;
+  assert.deepEqual(findMatch(line, String.raw`(?i)error \d+`), [10_001, 10_010]);
+  assert.deepEqual(findMatch(line, literalPattern("error 503")), [10_001, 10_010]);
+  for (const pattern of ["", "error", "(?P<code>5)"])
+    assert.equal(findMatch(line, pattern), undefined);
 });

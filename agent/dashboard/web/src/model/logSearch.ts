@@ -22,3 +22,14 @@ export function literalPattern(text: string): string {
   const fits = new TextEncoder().encode(tolerant).length <= MAX_PATTERN_BYTES;
   return fits ? tolerant : `(?i)${escaped.join("")}`;
 }
+
+/** Returns the range of the first match of a pattern, unless the browser lacks the pattern's syntax. */
+export function findMatch(text: string, pattern: string): [start: number, end: number] | undefined {
+  const source = pattern.replace(/^\(\?i\)/, "");
+  try {
+    const match = new RegExp(source, source === pattern ? "" : "i").exec(text);
+    return match?.[0] ? [match.index, match.index + match[0].length] : undefined;
+  } catch {
+    return undefined;
+  }
+}

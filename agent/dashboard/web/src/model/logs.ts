@@ -3,6 +3,8 @@ import { shortId } from "./format";
 
 /** Longer lines are shortened on screen, but not in downloads. */
 const MAX_DISPLAYED_CHARACTERS = 4000;
+/** The button before a shortened line. */
+export const WHOLE_LINE = "[whole line]";
 /** A line with more characters, including its color codes, is shown without colors. */
 const MAX_COLORED_CHARACTERS = 2 * MAX_DISPLAYED_CHARACTERS;
 // biome-ignore-start lint/suspicious/noControlCharactersInRegex: escape sequences start with ESC.
@@ -92,7 +94,8 @@ export function withMarkers(
 /** Estimates the number of columns that a line takes on screen. */
 export function displayWidth(text: string): number {
   const shown = shortenLine(text);
-  return shown.length + (shown.match(WIDE_CHARACTERS)?.length ?? 0);
+  const button = shown === text ? 0 : WHOLE_LINE.length;
+  return button + shown.length + (shown.match(WIDE_CHARACTERS)?.length ?? 0);
 }
 
 function sizeOf({ text, colored = "" }: LogLine): number {

@@ -22,6 +22,8 @@ interface LogLinesProps {
   emptyTitle: string;
   /** The text to highlight. */
   search: string;
+  /** The pattern that the nodes have searched for. */
+  pattern: string;
   wrap: boolean;
   following: boolean;
   onFollowingChange: (following: boolean) => void;
@@ -127,7 +129,7 @@ export function LogLines({ search, wrap, following, onFollowingChange, ...props 
             <span class="log-source" style={{ color: sourceColor(line.source) }}>
               {stacked ? line.source : line.source.padEnd(sourceWidth)}
             </span>
-            <LogText line={line} search={search} />
+            <LogText line={line} search={search} pattern={props.pattern} />
           </div>
         ))}
       </div>

@@ -128,6 +128,7 @@ export function LogViewer({ name, source, routed }: LogViewerProps) {
                 lines={shown.lines}
                 emptyTitle={emptyTitle(shown, search !== "")}
                 search={isRegex ? "" : search}
+                pattern={selection.grep}
                 wrap={wraps}
                 following={!paused}
                 onFollowingChange={setFollowing}
