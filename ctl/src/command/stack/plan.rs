@@ -141,6 +141,10 @@ pub(super) fn print_diff(changes: &[ObjectDiff], hidden_hint: &str) -> anyhow::R
         for FieldDiff { path, before, after, revealed_before, revealed_after } in &object.fields {
             let before = revealed_before.as_ref().or(before.as_ref());
             match (before, revealed_after.as_ref().or(after.as_ref())) {
+                // Both sides look the same if the values are hidden.
+                (Some(old), Some(new)) if old == new => {
+                    colored_line(YELLOW, format!("    ~ {path}: changed"))?
+                }
                 (Some(old), Some(new)) => {
                     colored_line(YELLOW, format!("    ~ {path}: {old} -> {new}"))?
                 }
