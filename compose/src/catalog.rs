@@ -43,7 +43,7 @@ const ENV_SETTINGS: [(&str, &str, &str); 2] = [
     (
         RESOLVE_IMAGE_VARIABLE,
         "changed",
-        "Images keep their digests until you deploy with --resolve-image always.",
+        "Images keep their digests until you deploy with newer images (--resolve-image always).",
     ),
 ];
 

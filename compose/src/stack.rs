@@ -363,7 +363,7 @@ fn check_has_services(project: &Project, log: &mut Log) {
     if project.services().next().is_none() && all.value != Value::Invalid {
         let rule = match project.inactive.is_empty() {
             true => "none defined; a stack needs at least one service",
-            false => "all services are disabled by profiles; enable one with --profile",
+            false => "all services are disabled by profiles; enable one (--profile)",
         };
         log.error(all.location, format!("services: {rule}"));
     }

@@ -119,8 +119,9 @@ pub(crate) fn dashboard_origin(store: &Store) -> Result<String, Status> {
     let url = public_url(store).and_then(|url| Url::parse(&url).ok());
     url.map(|url| url.origin().ascii_serialization()).ok_or_else(|| {
         Status::failed_precondition(
-            "single sign-on needs the dashboard's URL; run \"ctl dashboard publish HOST\", or for \
-             the API port \"ctl cluster update --dashboard-url https://HOST:PORT\"",
+            "single sign-on needs the dashboard's URL; publish the dashboard (\"ctl dashboard \
+             publish HOST\"), or for the API port run \"ctl cluster update --dashboard-url \
+             https://HOST:PORT\"",
         )
     })
 }

@@ -117,7 +117,7 @@ mod tests {
     fn plan_with_consequences_gives_the_refusal_of_the_leader() {
         for (kind, remedy) in [
             (ConsequenceKind::OtherData, "run \"ctl stack deploy\" with --accept other-data"),
-            (ConsequenceKind::MirrorRemoval, "deploy with --remove-mirrors"),
+            (ConsequenceKind::MirrorRemoval, "when you deploy (--remove-mirrors)"),
         ] {
             let consequences = vec![Consequence {
                 kind: kind.into(),

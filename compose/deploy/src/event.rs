@@ -179,8 +179,8 @@ impl KeepReason {
     fn explain(self, image: &str, services: &[String]) -> String {
         let service = if let [service] = services { service } else { "SERVICE" };
         let commands = format!(
-            "deploy with --resolve-image always, or run \"ctl service update --image {image} \
-             {service}\""
+            "update such images when you deploy (--resolve-image always), or change the service's \
+             image (\"ctl service update --image {image} {service}\")"
         );
         match self {
             Self::Data => format!("because it could convert the data; to apply it, {commands}"),
@@ -188,8 +188,8 @@ impl KeepReason {
                 format!("because of \"pull_policy: missing\"; to apply it, {commands}")
             }
             Self::UpdatePolicy => format!(
-                "because x-shoal-image-update decides that; to apply it now, run \"ctl image \
-                 updates apply {service}\""
+                "because x-shoal-image-update decides that; you can update the image now (\"ctl \
+                 image updates apply {service}\")"
             ),
         }
     }
@@ -371,8 +371,8 @@ impl Event {
             Self::PullingPrivateImage { image } => write!(f, "pulling {image} with your login"),
             Self::PrivatePullFailed { image, reason } => write!(
                 f,
-                "cannot pull {image} for the other nodes: {reason}; deploy again, or \
-                 pass --with-registry-auth"
+                "cannot pull {image} for the other nodes: {reason}; deploy again, or give the \
+                 cluster a registry login (--with-registry-auth)"
             ),
             Self::MissingCredentials { registry } => write!(
                 f,

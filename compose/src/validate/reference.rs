@@ -47,7 +47,7 @@ fn report_missing_service(
     };
     let profiles = other.get("profiles").map(Node::as_list).unwrap_or_default().iter();
     let profiles: Vec<&str> = profiles.filter_map(Node::as_text).collect();
-    let rule = format!("is disabled; enable it with --profile {}", profiles.join(" or "));
+    let rule = format!("is disabled; enable its profile (--profile {})", profiles.join(" or "));
     log.error(location, format!("{at}: {name:?} {rule}"));
 }
 

@@ -305,7 +305,7 @@ fn reference_to_disabled_service_names_its_profile() {
         let text = service(&format!("    {key}: {value}\n{other}"));
         let errors = read_with(&text, &[]).unwrap_err();
         let expected =
-            format!("services.web.{key}: \"vpn\" is disabled; enable it with --profile far");
+            format!("services.web.{key}: \"vpn\" is disabled; enable its profile (--profile far)");
         let shown: Vec<&str> =
             errors.as_slice().iter().map(|error| error.message.as_str()).collect();
         assert_eq!(shown, [expected]);

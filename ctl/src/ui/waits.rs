@@ -206,8 +206,8 @@ mod tests {
             cancelable: true,
             ..Default::default()
         }];
-        let visible = "Waiting for the migration of service db (to cancel it, run \"ctl operation \
-                       cancel migration-1\")";
+        let visible = "Waiting for the migration of service db (\"ctl operation cancel \
+                       migration-1\" cancels it)";
 
         for (title, id, expected) in [
             ("", "", None),

@@ -61,7 +61,7 @@ pub enum IngressError {
         owner: String,
     },
     /// The host has no route with TLS.
-    #[error("no HTTPS route has the host {0}; \"ctl ingress ls\" lists the routes")]
+    #[error("no HTTPS route has the host {0}; check the routes (\"ctl ingress ls\")")]
     UnknownHost(String),
 }
 

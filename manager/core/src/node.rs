@@ -48,8 +48,8 @@ pub const REJOIN_HINT: &str =
 pub enum NodeError {
     /// The node is not down.
     #[error(
-        "node {name} is not down; stop its agent, or remove it with --force to reschedule its \
-         tasks on other nodes"
+        "node {name} is not down; stop its agent, or force the removal (--force) to reschedule \
+         its tasks on other nodes"
     )]
     InUse {
         /// The node.
@@ -57,8 +57,8 @@ pub enum NodeError {
     },
     /// Replacements would start while the node's fenced tasks may still be running.
     #[error(
-        "node {name} may still run fenced tasks; try again when their lease has expired, or use \
-         --force if the host is off"
+        "node {name} may still run fenced tasks; try again when their lease has expired, or force \
+         the removal (--force) if the host is off"
     )]
     Fenced {
         /// The node.
@@ -66,8 +66,8 @@ pub enum NodeError {
     },
     /// A manager must be demoted before it is removed.
     #[error(
-        "node {name} is a manager; demote it first with \"{demote}\", or use --force if it is \
-         permanently lost",
+        "node {name} is a manager; demote it first with \"{demote}\", or force the removal \
+         (--force) if it is permanently lost",
         demote = RemedyKind::DemoteNode.of(.name)
     )]
     Manager {

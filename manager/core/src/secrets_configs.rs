@@ -68,8 +68,8 @@ pub enum PayloadError {
     },
     /// A payload with this name already exists.
     #[error(
-        "{kind} {name} already exists; to change its data and update the services that use it, \
-         run \"ctl {kind} update {name} FILE\""
+        "{kind} {name} already exists; replace its data instead, which updates the services that \
+         use it (\"ctl {kind} update {name} FILE\")"
     )]
     AlreadyExists {
         /// The payload kind.

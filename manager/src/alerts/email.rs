@@ -38,7 +38,7 @@ pub(crate) enum EmailError {
     Url,
     #[error("cannot send a password to another host without TLS; remove \"?tls=none\"")]
     ClearTextPassword,
-    #[error("email needs between 1 and {MAX_RECIPIENTS} recipients; name them with --to")]
+    #[error("email needs between 1 and {MAX_RECIPIENTS} recipients (--to)")]
     Recipients,
     #[error("invalid email address \"{0:.100}\": expected USER@DOMAIN or NAME <USER@DOMAIN>")]
     Address(String),

@@ -94,7 +94,8 @@ impl BackupPolicies for Api {
             new_key.expose().clone_into(&mut response.recovery_key);
         }
         if keeps_all {
-            let text = "the repository already has backups, so all are kept until you set --keep";
+            let text = "the repository already has backups, so all are kept until you set how \
+                 many to keep (--keep)";
             response.warnings.push(text.to_owned());
         }
 
@@ -185,8 +186,8 @@ impl Api {
             probe.missing && update.replaces_key && location.starts_with('/');
         if probe.wrong_password || has_old_volume_backups {
             return Err(refused(format!(
-                "{location} has backups with another recovery key; pass that key with \
-                 --recovery-key-file, or choose another location"
+                "{location} has backups with another recovery key; provide that key \
+                 (--recovery-key-file), or choose another location"
             )));
         }
         Ok(probe.missing)

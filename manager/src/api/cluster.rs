@@ -71,8 +71,8 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
 pub(super) fn backup(store: &Store) -> Result<BackupStream, Status> {
     let key = state_file::export_key(&cluster(store)?.state).ok_or_else(|| {
         Status::failed_precondition(
-            "the cluster has no recovery key to encrypt the backup with; create it with \"ctl backup \
-             key\", and store it outside the cluster",
+            "the cluster has no recovery key to encrypt the backup with; create it (\"ctl backup \
+             key\"), and store it outside the cluster",
         )
     })?;
 

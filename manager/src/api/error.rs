@@ -4,7 +4,7 @@ use shoal_core::access::Denied;
 use shoal_core::deploy::DeployError;
 use shoal_core::rules::lookup::LookupError;
 use shoal_proto::StatusExt;
-use shoal_proto::v1::ErrorReason;
+use shoal_proto::v1::{ErrorReason, RemedyKind};
 use shoal_rpc::auth::User;
 use tonic::Status;
 
@@ -79,8 +79,9 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         DeployError::AlreadyExists { name } => {
             Status::already_exists(message).with_object(ErrorReason::NameInUse, "service", &name)
         }
+        DeployError::Reserved { reserved, .. } => Status::already_exists(message)
+            .with_action(RemedyKind::ReleaseReservation, &reserved.stack),
         DeployError::Port { .. }
-        | DeployError::Reserved { .. }
         | DeployError::ComposeName { .. }
         | DeployError::ContainerName { .. }
         | DeployError::NotInStack { .. }
@@ -90,8 +91,10 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::ExternalPayload { .. }
         | DeployError::NotReserved { .. }
         | DeployError::Revision { .. } => Status::not_found(message),
+        DeployError::AwaitedOneShot { .. } => {
+            Status::failed_precondition(message).with_action(RemedyKind::RollBackStack, "")
+        }
         DeployError::Removing { .. }
-        | DeployError::AwaitedOneShot { .. }
         | DeployError::ServiceRemoving { .. }
         | DeployError::Route { .. }
         | DeployError::IngressPort { .. }

@@ -58,6 +58,9 @@ impl Api {
             }
             (SourceError::Edited { users, .. }, _) => Status::failed_precondition(message)
                 .with_object(ErrorReason::UntrustedEdits, "user", &users),
+            (SourceError::Exists(stack) | SourceError::Preview { parent: stack, .. }, _) => {
+                Status::failed_precondition(message).with_action(RemedyKind::GitSource, &stack)
+            }
             (SourceError::Stale(stack), _) => {
                 Status::aborted(message).with_remedy(&RemedyKind::GitSource.of(&stack))
             }

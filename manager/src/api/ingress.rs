@@ -1,15 +1,17 @@
 //! The `Ingress` service.
 
+use shoal_core::ingress::dashboard::DomainError;
 use shoal_core::ingress::{self, IngressError, certificates, dashboard};
 use shoal_core::rules::{host_firewall, lookup};
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::ingress_server::Ingress;
 use shoal_proto::v1::{
     GetIngressRequest, GetIngressResponse, KeyPairPem, ListDnsProvidersRequest,
-    ListDnsProvidersResponse, ListRoutesRequest, ListRoutesResponse, RemoveDnsProviderRequest,
-    RemoveDnsProviderResponse, RenewHostRequest, RenewHostResponse, SetDashboardDomainRequest,
-    SetDashboardDomainResponse, SetDnsProviderRequest, SetDnsProviderResponse,
-    SetMaintenanceRequest, SetMaintenanceResponse, ShareHostRequest, ShareHostResponse,
-    UpdateIngressRequest, UpdateIngressResponse,
+    ListDnsProvidersResponse, ListRoutesRequest, ListRoutesResponse, RemedyKind,
+    RemoveDnsProviderRequest, RemoveDnsProviderResponse, RenewHostRequest, RenewHostResponse,
+    SetDashboardDomainRequest, SetDashboardDomainResponse, SetDnsProviderRequest,
+    SetDnsProviderResponse, SetMaintenanceRequest, SetMaintenanceResponse, ShareHostRequest,
+    ShareHostResponse, UpdateIngressRequest, UpdateIngressResponse,
 };
 use tonic::{Request, Response, Status};
 
@@ -178,6 +180,9 @@ fn to_status(error: IngressError) -> Status {
     let message = error.to_string();
     match error {
         IngressError::Invalid(_) | IngressError::StackName(_) => Status::invalid_argument(message),
+        IngressError::Domain(DomainError::PortReserved { stack, .. }) => {
+            Status::failed_precondition(message).with_action(RemedyKind::ReleaseReservation, &stack)
+        }
         IngressError::PortTaken { .. }
         | IngressError::Domain(_)
         | IngressError::DashboardHost(_)

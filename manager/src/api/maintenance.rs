@@ -23,7 +23,8 @@ impl Api {
         let (mut response, store) = changed.await?;
         let applied = self.shared.dispatcher.applied_by_all(store.version());
         if tokio::time::timeout(APPLY_TIMEOUT, applied).await.is_err() {
-            let warning = "not all nodes have applied the change yet; see \"ctl node ls\"";
+            let warning = "not all nodes have applied the change yet; check the nodes (\"ctl node \
+                 ls\")";
             response.warnings.push(warning.to_owned());
         }
         let store = self.shared.raft.store();

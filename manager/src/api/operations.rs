@@ -148,7 +148,8 @@ fn conceal(operations: &mut Vec<Operation>, may_see: impl Fn(&Operation) -> bool
 
 fn unknown_operation(id: &str) -> Status {
     let message = format!(
-        "no such operation: {id}; it may have ended. List the operations with \"ctl operation ls\""
+        "no such operation: {id}; it may have ended. Check the running operations (\"ctl \
+         operation ls\")"
     );
     Status::not_found(message).with_object(ErrorReason::NotFound, "operation", id)
 }

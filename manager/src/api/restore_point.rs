@@ -7,8 +7,10 @@ use shoal_core::backup_policy;
 use shoal_core::restore::replay::Archive;
 use shoal_core::restore::restore_point::{self, PointError, Purpose, RestorePoint, VolumePoint};
 use shoal_core::store::{Node, Store};
-use shoal_proto::Timestamp;
-use shoal_proto::v1::{BackupSummary, ClusterRepositoryRequest, NodeState, ReadSnapshotsRequest};
+use shoal_proto::v1::{
+    BackupSummary, ClusterRepositoryRequest, NodeState, ReadSnapshotsRequest, RemedyKind,
+};
+use shoal_proto::{StatusExt as _, Timestamp};
 use tonic::Status;
 
 use super::Api;
@@ -188,6 +190,9 @@ fn snapshot_request(store: &Store, backup: &BackupSummary) -> ClusterRepositoryR
 fn point_status(error: PointError) -> Status {
     match error {
         PointError::IdAndTime => Status::invalid_argument(error.to_string()),
+        PointError::NoBackup(_) => {
+            Status::failed_precondition(error.to_string()).with_action(RemedyKind::Backups, "")
+        }
         _ => Status::failed_precondition(error.to_string()),
     }
 }

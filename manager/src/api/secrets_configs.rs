@@ -11,7 +11,7 @@ use shoal_core::secrets_configs::{self, PayloadError, PayloadUpdate};
 use shoal_core::store::Store;
 use shoal_core::view;
 use shoal_proto::spec::label::matches_labels;
-use shoal_proto::v1::{ErrorReason, PayloadKind, PayloadSpec, PayloadSummary};
+use shoal_proto::v1::{ErrorReason, PayloadKind, PayloadSpec, PayloadSummary, RemedyKind};
 use shoal_proto::{StackId, StatusExt};
 use tonic::Status;
 
@@ -27,11 +27,15 @@ pub(super) fn to_status(error: PayloadError) -> Status {
         | PayloadError::Template { .. }
         | PayloadError::Login { .. }
         | PayloadError::Label { .. } => Status::invalid_argument(message),
-        PayloadError::AlreadyExists { kind, name } => Status::already_exists(message).with_object(
-            ErrorReason::NameInUse,
-            &kind.to_string(),
-            &name,
-        ),
+        PayloadError::AlreadyExists { kind, name } => {
+            let action = match kind {
+                PayloadKind::Config => RemedyKind::UpdateConfig,
+                _ => RemedyKind::ReplaceSecret,
+            };
+            Status::already_exists(message)
+                .with_object(ErrorReason::NameInUse, &kind.to_string(), &name)
+                .with_action(action, &name)
+        }
         PayloadError::Missing { kind, name } => {
             Status::not_found(message).with_object(ErrorReason::NotFound, &kind.to_string(), &name)
         }

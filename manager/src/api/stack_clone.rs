@@ -2,7 +2,8 @@
 
 use shoal_core::operation::stack_clone::{self, CloneError};
 use shoal_core::restore::restore_point::Purpose;
-use shoal_proto::v1::{CloneStackRequest, CloneStackResponse, PromoteStackResponse};
+use shoal_proto::StatusExt as _;
+use shoal_proto::v1::{CloneStackRequest, CloneStackResponse, PromoteStackResponse, RemedyKind};
 use tonic::Status;
 
 use super::error::{deploy_status, not_found};
@@ -64,8 +65,10 @@ fn to_status(error: CloneError) -> Status {
     match error {
         CloneError::Name(_) | CloneError::Prefix(..) => Status::invalid_argument(message),
         CloneError::Exists(_) | CloneError::VolumeExists(_) => Status::already_exists(message),
+        CloneError::NoSnapshot(_) => {
+            Status::failed_precondition(message).with_action(RemedyKind::Backups, "")
+        }
         CloneError::Empty(_)
-        | CloneError::NoSnapshot(_)
         | CloneError::SameVolume(_)
         | CloneError::NotClone(_)
         | CloneError::Preview(_)

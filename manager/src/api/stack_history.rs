@@ -9,7 +9,6 @@ use shoal_core::rules::version::Feature;
 use shoal_core::rules::{host_firewall, lookup};
 use shoal_core::stack::history::{self, markers};
 use shoal_core::store::{Stack, StackRevision, Store};
-use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
     AdmitStackRequest, AdmitStackResponse, ApplyImageUpdateRequest, ApplyImageUpdateResponse,
@@ -22,9 +21,10 @@ use shoal_proto::v1::{
     ListOperationsResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
     OpenStackRequest, OpenStackResponse, PlanShutdownRequest, PlanShutdownResponse,
     PlanStackRequest, PlanStackResponse, PromoteStackRequest, PromoteStackResponse,
-    ReleaseReservationsRequest, ReleaseReservationsResponse, RestoreStackRequest,
+    ReleaseReservationsRequest, ReleaseReservationsResponse, RemedyKind, RestoreStackRequest,
     RestoreStackResponse, RollbackStackRequest, RollbackStackResponse, StackNode, StackSource,
 };
+use shoal_proto::{NodeId, StatusExt as _};
 use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Response, Status};
 
@@ -266,9 +266,10 @@ pub(super) fn find_revision<'a>(
     store.stack_revisions(stack.id).find(|revision| revision.id.number == number).ok_or_else(|| {
         let name = &stack.spec.name;
         Status::not_found(format!(
-            "stack {name} has no revision {number}; list its revisions with \"ctl stack history \
-             {name}\""
+            "stack {name} has no revision {number}; choose one from its history (\"ctl stack \
+             history {name}\")"
         ))
+        .with_action(RemedyKind::StackRevisions, name)
     })
 }
 

@@ -94,8 +94,9 @@ impl Api {
 
         missing::check_specs(store, unsaved, &is_missing).map_err(|error| {
             Status::failed_precondition(format!(
-                "{error}; to restore only the data, run \"ctl volume restore\""
+                "{error}; to restore only the data, restore each volume (\"ctl volume restore\")"
             ))
+            .with_action(RemedyKind::RestoreVolume, "")
         })
     }
 
@@ -110,7 +111,8 @@ impl Api {
 
         if !request.node.is_empty() {
             return Err(Status::invalid_argument(
-                "--node cannot be used with --keep-data, because no volume is moved",
+                "a restore that keeps the data (--keep-data) takes no node (--node), because no \
+                 volume is moved",
             ));
         }
         self.find_point(&self.store().await?, stack, *at, backup).await
@@ -144,10 +146,13 @@ impl Api {
             }
             (RestoreError::Lookup(error), _) => not_found(error),
             (RestoreError::Operation(error), _) => operation_status(error),
-            (error @ RestoreError::Unplaced(_), _) => {
-                let remedy = RemedyKind::RestoreStack.with_command(&request.stack, "");
+            (error @ RestoreError::Taken { .. }, _) => {
                 Status::failed_precondition(error.to_string())
-                    .with_remedy(&remedy.with_note(stack_restore::NODE_FLAG_NOTE))
+                    .with_action(RemedyKind::CloneStack, &request.stack)
+            }
+            (error @ RestoreError::DataGone(_), _) => {
+                Status::failed_precondition(error.to_string())
+                    .with_action(RemedyKind::RestoreVolume, "")
             }
             (error, _) => Status::failed_precondition(error.to_string()),
         })
@@ -175,7 +180,7 @@ fn check_complete(point: &RestorePoint, request: &RestoreStackRequest) -> Result
         && backup.has_failed_for(&request.stack)
     {
         return Err(Status::failed_precondition(format!(
-            "{}; to restore what it has, use --backup {:.12}",
+            "{0}; to restore what it has, select backup {1:.12} (--backup {1:.12})",
             point.warnings.join("; "),
             backup.id
         )));

@@ -15,7 +15,7 @@ use shoal_core::operation::control;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{ErrorReason, Operation};
+use shoal_proto::v1::{ErrorReason, Operation, RemedyKind};
 use shoal_rpc::client::Presence;
 use tokio::time::Instant;
 use tonic::Status;
@@ -134,7 +134,12 @@ impl Api {
             true => (other.id.as_str(), other.title_with_remedy()),
             false => ("", FOREIGN_OPERATION.to_owned()),
         };
-        Status::failed_precondition(message(title)).with_object(reason, "operation", id)
+        let status = Status::failed_precondition(message(title));
+        let cancel = RemedyKind::CancelOperation.with_command(id, "");
+        let may_cancel = other.cancelable && !id.is_empty();
+        status
+            .with_object(reason, "operation", id)
+            .with_optional_remedy(may_cancel.then_some(cancel))
     }
 }
 

@@ -14,7 +14,7 @@ use shoal_core::store::{Changes, Object, Store, Token, USER_PREFIX, api_event};
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::users_server::Users;
-use shoal_proto::v1::{self, ErrorReason, UserRole};
+use shoal_proto::v1::{self, ErrorReason, RemedyKind, UserRole};
 use shoal_rpc::auth::{BearerToken, User};
 use shoal_rpc::newer_client::client_protocol;
 use tonic::{Request, Response, Status};
@@ -32,9 +32,9 @@ pub(super) fn user_status(error: UserError) -> Status {
     match error {
         UserError::Lookup(error) => not_found(error),
         UserError::Access(error) => invalid(error),
-        UserError::Exists(name) => {
-            Status::already_exists(message).with_object(ErrorReason::NameInUse, "user", &name)
-        }
+        UserError::Exists(name) => Status::already_exists(message)
+            .with_object(ErrorReason::NameInUse, "user", &name)
+            .with_action(RemedyKind::Users, &name),
         UserError::NotOwner => Status::permission_denied(message).with_object(
             ErrorReason::PermissionRequired,
             "role",

@@ -4,7 +4,7 @@ use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation::{self, OperationError};
 use shoal_proto::StatusExt as _;
-use shoal_proto::v1::VolumeOperationStatus;
+use shoal_proto::v1::{RemedyKind, VolumeOperationStatus};
 use tonic::{Response, Status};
 
 use super::Api;
@@ -39,6 +39,15 @@ pub(super) fn operation_status(error: OperationError) -> Status {
         OperationError::Unknown => Status::not_found(message),
         OperationError::Name(_) | OperationError::HostPath(_) => Status::invalid_argument(message),
         OperationError::Exists(_) => Status::already_exists(message),
+        OperationError::Busy(_) => {
+            Status::failed_precondition(message).with_action(RemedyKind::CancelOperation, "")
+        }
+        OperationError::NoData(name) => {
+            Status::failed_precondition(message).with_action(RemedyKind::Volume, &name)
+        }
+        OperationError::Stuck { name, .. } => {
+            Status::failed_precondition(message).with_action(RemedyKind::RestoreVolume, &name)
+        }
         OperationError::Backup(error) => {
             Status::failed_precondition(message).with_optional_remedy(error.remedy())
         }

@@ -99,7 +99,7 @@ impl Api {
             if snapshots.is_empty() {
                 return Err(Status::permission_denied(
                     "the snapshots of a deleted volume need the admin role; to get your stack's \
-                     data back, use \"ctl stack restore\"",
+                     data back, restore the stack (\"ctl stack restore\")",
                 ));
             }
         }

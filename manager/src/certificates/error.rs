@@ -38,7 +38,7 @@ pub(super) enum IssueError {
     NoProvider,
     #[error(
         "the ACME server reports: {}; check that the DNS provider updates the public zone, or \
-         raise its --propagation-delay",
+         raise its propagation delay (--propagation-delay)",
         .0.detail.as_deref().unwrap_or(kind(.0))
     )]
     DnsValidation(Box<Problem>),

@@ -217,7 +217,9 @@ pub(super) fn valid(token: Option<&Arc<Token>>) -> Result<&Arc<Token>, Status> {
         }
         Some(token) => return Ok(token),
     };
-    Err(Status::unauthenticated(format!("{problem}; an admin can run \"ctl token create\"")))
+    Err(Status::unauthenticated(format!(
+        "{problem}; an admin can create a token (\"ctl token create\")"
+    )))
 }
 
 fn time_left(expires_at: Option<Timestamp>) -> Duration {

@@ -182,7 +182,7 @@ impl Member {
         };
         Err(ProposeError::Storage(format!(
             "{disk} is full, and its reserve is kept for stopping, restarting, scaling down and \
-             removing; free space as \"ctl status\" advises"
+             removing; free space as the cluster's status advises (\"ctl status\")"
         )))
     }
 

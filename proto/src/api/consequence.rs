@@ -134,7 +134,7 @@ impl ConsentRequired {
         let names = names.join(", ");
         let message = format!(
             "volume {names} would lose its mirror and no longer fail over; restore x-shoal-mirror \
-             in the compose file, or deploy with --remove-mirrors"
+             in the compose file, or accept that when you deploy (--remove-mirrors)"
         );
         Status::failed_precondition(message).with_object(
             ErrorReason::MirrorRemoval,

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::v1::{ErrorReason, Remedy};
+use crate::v1::{ErrorReason, Remedy, RemedyKind};
 
 /// The `domain` of every `google.rpc.ErrorInfo`.
 const DOMAIN: &str = "shoal";
@@ -47,6 +47,12 @@ pub trait StatusExt: Sized {
             .with_detail("remedy_name", &remedy.name)
             .with_detail("remedy_command", &remedy.command)
             .with_detail("remedy_command_note", &remedy.command_note)
+    }
+
+    /// Like [`Self::with_remedy`], for an action that the message describes in words.
+    #[must_use]
+    fn with_action(self, kind: RemedyKind, name: &str) -> Self {
+        self.with_remedy(&kind.with_command(name, ""))
     }
 
     /// Like [`Self::with_remedy`], for an error that may recommend nothing.
@@ -130,7 +136,7 @@ mod tests {
 
     #[test]
     fn remedy_needs_no_reason() {
-        let remedy = crate::v1::RemedyKind::DemoteNode.of("m1");
+        let remedy = RemedyKind::DemoteNode.of("m1");
         let status = Status::failed_precondition("any text").with_remedy(&remedy);
 
         assert_eq!(status.detail("remedy").unwrap(), "DEMOTE_NODE");

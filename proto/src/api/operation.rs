@@ -35,7 +35,7 @@ impl Operation {
     #[must_use]
     pub fn title_with_remedy(&self) -> String {
         if self.cancelable {
-            format!("{} (to cancel it, run \"ctl operation cancel {}\")", self.title(), self.id)
+            format!("{} (\"ctl operation cancel {}\" cancels it)", self.title(), self.id)
         } else {
             self.title()
         }

@@ -2,6 +2,9 @@
 //!
 //! The code that finds a problem states the action. The command in the sentence is written from that
 //! action, so no client needs to parse it.
+//!
+//! Any other message names the action in words. A parenthesis that starts with a flag or a quoted
+//! command may follow, which is meant only for a terminal.
 
 use std::fmt;
 use std::ops::Deref;
@@ -190,6 +193,13 @@ impl RemedyKind {
             Self::SyncSource => "stack sync",
             Self::ApproveCanary => "stack approve",
             Self::Notifiers => "notify ls",
+            Self::ReleaseReservation => "stack release",
+            Self::CancelOperation => "operation cancel",
+            Self::Users => "user ls",
+            Self::UpdateConfig => "config update",
+            Self::CloneStack => "stack clone",
+            Self::RestoreVolume => "volume restore",
+            Self::StackRevisions => "stack history",
         }
     }
 }

@@ -37,8 +37,8 @@ pub struct RecoveryKey(String);
 pub enum RecoveryKeyError {
     /// The string is something else, such as an unlock key.
     #[error(
-        "invalid recovery key: expected the key from \"ctl backup policy set\", which starts with \
-         shoal-recovery-"
+        "invalid recovery key: expected the key of the backup policy (\"ctl backup policy set\"), \
+         which starts with shoal-recovery-"
     )]
     Prefix,
     /// The checksum does not match.

@@ -19,16 +19,19 @@ const MAX_CHOICES: usize = 4;
 pub enum SelectError {
     #[error("the repository has no snapshots")]
     Empty,
-    #[error("{count} snapshots match {prefix:?}; list them with \"ctl volume snapshots\"")]
+    #[error(
+        "{count} snapshots match {prefix:?}; choose one from the list (\"ctl volume snapshots\")"
+    )]
     NoUniqueMatch { prefix: String, count: usize },
     #[error(
         "the latest snapshot is ambiguous, because the data was replaced or another cluster also \
-         saves it; give a snapshot ID from \"ctl volume snapshots\"; the histories end with {0}"
+         saves it; select a snapshot by its ID (\"ctl volume snapshots\"); the histories end with \
+         {0}"
     )]
     Ambiguous(String),
     #[error(
-        "every snapshot is dated in the future, or this cluster has no record of it; to restore one \
-         anyway, give its ID from \"ctl volume snapshots\""
+        "every snapshot is dated in the future, or this cluster has no record of it; to restore \
+         one anyway, select it by its ID (\"ctl volume snapshots\")"
     )]
     NoneTrusted,
 }

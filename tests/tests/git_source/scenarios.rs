@@ -87,7 +87,7 @@ fn syncs_do_not_undo_what_an_operator_has_done() {
     expect(0, "stack stop shop", "");
     let second = version(2);
     await_state(agent, "held");
-    expect(1, "stack sync shop", "the stack is stopped (run \"ctl stack start shop\")");
+    expect(1, "stack sync shop", "the stack is stopped (\"ctl stack start shop\" starts it)");
     assert!(agent.running("shop").is_empty());
     expect(0, "stack start shop", "");
     await_state(agent, &format!("{second} synced"));

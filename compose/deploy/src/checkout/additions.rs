@@ -89,7 +89,8 @@ impl Additions {
         }
 
         let alternative = if has_dockerfile {
-            ", or deploy its Dockerfile with --domain HOST:PORT or --override-file FILE"
+            ", or deploy its Dockerfile with a domain (--domain HOST:PORT) or an override file \
+             (--override-file FILE)"
         } else {
             ""
         };
@@ -136,8 +137,8 @@ fn select_service<'a>(stack: &'a Stack, domain: &GitDomain) -> Result<&'a str, S
     let GitDomain { host, port, service } = domain;
     let invalid = |problem: String| {
         Status::invalid_argument(format!(
-            "cannot add the domain {host}: {problem}; use --domain SERVICE={host}:{port} with one \
-             of these services: {}",
+            "cannot add the domain {host}: {problem}; set the domain (--domain \
+             SERVICE={host}:{port}) with one of these services: {}",
             all.join(", ")
         ))
     };

@@ -20,8 +20,8 @@ pub(super) fn connect(leader: &Client, node: &BuildNode) -> Result<(Client, Stri
         BuildNode::Leader => Ok((leader.clone(), String::new())),
         BuildNode::Other { id, name, .. } => Ok((leader.for_node(id), format!(" on {name}"))),
         BuildNode::Unavailable { constraints } => Err(Status::unavailable(format!(
-            "no node that is ready and not drained meets the build constraints {}; see \
-             \"ctl node ls\"",
+            "no node that is ready and not drained meets the build constraints {}; check the \
+             nodes (\"ctl node ls\")",
             constraints.join(" and ")
         ))),
     }

@@ -106,7 +106,8 @@ pub(super) fn hidden_variables(stored: &Variables, stack: &Stack) -> Vec<Ineffec
     for (name, services) in services {
         let description = format!(
             "variable {name} does not reach {}, where the compose file or another env file sets \
-             it; replace that value with --override-file, or that env file with --secret-file",
+             it; replace that value with an override file (--override-file), or that env file \
+             with a secret file (--secret-file)",
             services.join(", ")
         );
         found.push(setting(GitSettingKind::Variable, name, description));

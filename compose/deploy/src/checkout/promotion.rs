@@ -90,8 +90,8 @@ impl Promotion {
         let lost = |error: Status| {
             let (other, cause) = (&self.release.stack, error.message());
             Status::unavailable(format!(
-                "cannot get the image {digest} of {other}: {cause}; if it is lost, build it again \
-                 with \"ctl stack sync {other}\""
+                "cannot get the image {digest} of {other}: {cause}; if it is lost, sync {other} \
+                 to build it again (\"ctl stack sync {other}\")"
             ))
         };
         let copy = ReplicateImageRequest {

@@ -55,9 +55,10 @@ pub(super) fn check_written(
             [&new.path, &path.path].iter().any(|path| choices.overwrites(path) == Some(true));
         if !is_same_copy && !is_overwritten {
             errors.push(path.diagnostic(format!(
-                "a task has modified its copy of {}, which this deploy replaces; save what you need \
-                 from {}, then pass \"--overwrite-file {}\", or set \"x-shoal-live: true\" on the \
-                 mount to use the real file, or \"x-shoal-disposable: true\" to discard such changes",
+                "a task has modified its copy of {}, which this deploy replaces; save what you \
+                 need from {}, then overwrite it (--overwrite-file {}), or set \"x-shoal-live: \
+                 true\" on the mount to use the real file, or \"x-shoal-disposable: true\" to \
+                 discard such changes",
                 path.path,
                 copies.join(", "),
                 new.path

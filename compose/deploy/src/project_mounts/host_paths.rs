@@ -73,7 +73,7 @@ impl HostPath {
             errors.push(self.path.diagnostic(format!(
                 "cannot deliver the {change} {files}, because the service writes to that path in \
                  the project directory on its node; {remedy} it there, add \":ro\" to the mount, \
-                 or pass \"--keep-file {scope}\""
+                 or keep the node's copy (--keep-file {scope})"
             )));
         }
         Ok(())

@@ -108,7 +108,7 @@ impl Merges {
             let name = relative(dir, &path.path);
             errors.push(path.diagnostic(format!(
                 "cannot deliver changes to {name}: {reason}; add \":ro\" to the mount if services \
-                 only read it, or pass \"--keep-file {name}\" to copy it only into a new volume"
+                 only read it, or keep it (--keep-file {name}) to copy it only into a new volume"
             )));
         }
         notices
@@ -222,9 +222,9 @@ impl Merge {
             };
 
             if let Some(problem) = self.problem(action, &files, &scope) {
-                let error = self.path.diagnostic(format!(
-                    "{problem}, or pass \"--keep-file {scope}\" to leave it as it is"
-                ));
+                let error = self
+                    .path
+                    .diagnostic(format!("{problem}, or keep it as it is (--keep-file {scope})"));
                 // The volumes of several nodes may have the same problem.
                 if !errors.as_slice().iter().any(|other| other.to_string() == error.to_string()) {
                     errors.push(error);
@@ -246,7 +246,8 @@ impl Merge {
     /// Explains why `action` on `files` stops the deploy, if it does. `scope` is the path that the
     /// suggested option names.
     fn problem(&self, action: FileAction, files: &str, scope: &str) -> Option<String> {
-        let overwrite = format!("pass \"--overwrite-file {scope}\" to discard the cluster's copy");
+        let overwrite =
+            format!("overwrite it (--overwrite-file {scope}) to discard the cluster's copy");
         Some(match action {
             FileAction::Conflict if self.is_untracked => format!(
                 "the cluster has another version of {files}, and no earlier deploy has recorded \

@@ -226,7 +226,8 @@ impl<S: ProjectSource> Finder<'_, S> {
         };
         Err(Errors::from(path.diagnostic(format!(
             "service {} has its data in {place}, and would start over with a copy of {}; mount \
-             {:?} as before, or pass --relocate-paths to leave the data behind",
+             {:?} as before, or run \"ctl stack deploy --relocate-paths\" to leave the data \
+             behind",
             old.service, path.path, old.path
         ))))
     }

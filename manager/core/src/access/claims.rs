@@ -133,7 +133,7 @@ impl Policy<'_> {
             {
                 let port = port.reservation_name();
                 let remedy =
-                    format!("an admin can release it with \"ctl stack release {name} {port}\"");
+                    format!("an admin can release it (\"ctl stack release {name} {port}\")");
                 return deny(&port, format!("stack {name}"), remedy);
             }
         }

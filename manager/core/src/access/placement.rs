@@ -61,7 +61,10 @@ impl Policy<'_> {
         Err(Denied::Placement {
             subject: format!("running code in service {name}, which an admin has placed,"),
             constraint,
-            remedy: format!("to apply the constraint to it, run \"ctl service restart {name}\""),
+            remedy: format!(
+                "to apply the constraint to it, restart the service (\"ctl service restart \
+                 {name}\")"
+            ),
         })
     }
 
@@ -135,7 +138,7 @@ pub(super) fn check_new_constraints(store: &Store, service: &Service) -> Result<
             return Err(Denied::Placement {
                 subject: format!("service {name}, which has {volume} on node {},", node.spec.name),
                 constraint: constraint.to_owned(),
-                remedy: "an admin must first run \"ctl volume move\"".to_owned(),
+                remedy: "an admin must first move the volume (\"ctl volume move\")".to_owned(),
             });
         }
     }

@@ -40,7 +40,7 @@ pub enum RequestError {
     /// No node can run a one-off command.
     #[error(
         "no connected node within the constraints of service {service} has its data or one of its \
-         tasks; scale the service up, or check its node with \"ctl service ps {service}\""
+         tasks; scale the service up, or check its node (\"ctl service ps {service}\")"
     )]
     NoNode {
         /// The service's name.

@@ -126,7 +126,7 @@ impl Policy<'_> {
 
         let action = match self.pending.get(&old.key()) {
             Some(Object::GitSource(new)) if new.spec.require_approval => return Ok(()),
-            Some(_) => "turning off --require-approval for",
+            Some(_) => "turning off approval (--require-approval) for",
             None => "removing",
         };
         let stack = &source.status.stack;

@@ -33,7 +33,10 @@ pub enum TokenError {
     Grant(#[from] GrantError),
     #[error("only a Git source can have the grant docker-socket, which is equivalent to admin")]
     DockerSocket,
-    #[error("the token does not have the grant {0}; \"ctl token ls\" shows its grants")]
+    #[error(
+        "the token does not have the grant {0}; the list of tokens shows its grants (\"ctl token \
+         ls\")"
+    )]
     NoSuchGrant(String),
     #[error("the stack patterns and grants exceed {MAX_ACCESS_BYTES} bytes; use wildcards")]
     TooLarge,

@@ -29,16 +29,16 @@ pub enum UserError {
          starting with a letter or digit"
     )]
     Name(String),
-    #[error("user {0} already exists; for a new login link, run \"ctl user link {0}\"")]
+    #[error("user {0} already exists; create a new login link instead (\"ctl user link {0}\")")]
     Exists(String),
     #[error(
         "user {0} logs in through single sign-on, so the rules decide their permissions and they \
-         need no link; \"ctl oidc show\" lists the rules"
+         need no link; check the rules (\"ctl oidc show\")"
     )]
     NotInvited(String),
     #[error(
-        "the access of user {0} has expired; an admin can renew it with \"ctl user update {0} \
-         --access-expires DURATION\""
+        "the access of user {0} has expired; an admin can renew it (\"ctl user update {0} \
+         --access-expires DURATION\")"
     )]
     Expired(String),
     #[error("you are not logged in as an invited user; name the user who needs the link")]
@@ -55,8 +55,8 @@ pub enum UserError {
     )]
     InvalidLink,
     #[error(
-        "user {user} has created tokens that still work: {names}; run \"ctl user rm {user}\" with \
-         --revoke-tokens or --keep-tokens",
+        "user {user} has created tokens that still work: {names}; choose whether to revoke them \
+         (\"ctl user rm {user}\" with --revoke-tokens or --keep-tokens)",
         names = .tokens.join(", ")
     )]
     HasTokens { user: String, tokens: Vec<String> },

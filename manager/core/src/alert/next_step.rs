@@ -322,7 +322,7 @@ pub(super) fn slow(volume: &Volume, operation: &VolumeOperation) -> String {
     let parts = dependencies(volume, operation);
     let kind = operation.kind();
     let name = volume.unique_name();
-    format!("Check {parts}. To end the {kind}, run `ctl volume cancel {name}`.")
+    format!("Check {parts}. You can cancel the {kind} (`ctl volume cancel {name}`).")
 }
 
 /// Returns the next step for a volume whose last backup has failed.

@@ -27,7 +27,7 @@ pub enum NotifierError {
     #[error("{NAME_RULE}")]
     Name,
     /// Another notifier has the name.
-    #[error("notifier {0} already exists; remove it first with \"ctl notify rm {0}\"")]
+    #[error("notifier {0} already exists; remove it first (\"ctl notify rm {0}\")")]
     Exists(String),
     /// The cluster has the maximum number of notifiers.
     #[error("a cluster can have at most {MAX_NOTIFIERS} notifiers; remove one first")]

@@ -66,7 +66,7 @@ pub fn create(
     state.silences = active(store, context.now).cloned().collect();
     ensure(
         state.silences.len() < MAX_SILENCES,
-        "a cluster can have at most 100 silences; end one with \"ctl notify unsilence\"",
+        "a cluster can have at most 100 silences; end one (\"ctl notify unsilence\")",
     )?;
 
     let silence = Silence {
@@ -99,7 +99,7 @@ fn validate(
     ensure(AlertCondition::try_from(scope.condition).is_ok(), "unknown alert condition")?;
     ensure(
         scope.stack.is_empty() || store.stack_by_name(&scope.stack).is_some(),
-        "the stack to silence does not exist; see \"ctl stack ls\"",
+        "the stack to silence does not exist; check its name (\"ctl stack ls\")",
     )?;
     ensure(
         scope.subject.is_empty() || is_subject(store, &scope.subject),

@@ -38,7 +38,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const WHOLE_CLUSTER: &str = "";
 /// Warning for a backup or restore in a cluster without a policy.
 pub(crate) const VOLUMES_ONLY: &str = "the cluster has no backup policy, so this covers only \
-    volumes with their own repository, and no revisions or images; see \"ctl backup policy set\"";
+     volumes with their own repository, and no revisions or images; set a policy (\"ctl backup \
+     policy set\")";
 
 /// The reason why a run cannot start or cannot save the state.
 #[derive(Debug, thiserror::Error)]

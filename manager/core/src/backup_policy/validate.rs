@@ -43,8 +43,8 @@ pub enum PolicyError {
     #[error(transparent)]
     RecoveryKey(#[from] RecoveryKeyError),
     #[error(
-        "this recovery key has been replaced, so it cannot encrypt new backups; omit \
-         --recovery-key-file and unset SHOAL_RECOVERY_KEY"
+        "this recovery key has been replaced, so it cannot encrypt new backups; leave the key out \
+         (--recovery-key-file or SHOAL_RECOVERY_KEY)"
     )]
     ReplacedKey,
     #[error("{0}")]

@@ -88,7 +88,7 @@ fn reason(store: &Store, state: Standing, scope: &Scope) -> Option<String> {
         }
         Standing::Stopped => {
             let name = &stacks.find(|stack| is_stack_stopped(store, stack))?.spec.name;
-            return Some(format!("the stack is stopped (run \"ctl stack start {name}\")"));
+            return Some(format!("the stack is stopped (\"ctl stack start {name}\" starts it)"));
         }
         Standing::StoppedDependency => (
             stacks.any(|stack| has_stopped_dependency(store, stack)),

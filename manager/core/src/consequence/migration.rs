@@ -90,8 +90,10 @@ fn describe(
     let is_stack_restore = is_in_stack_restore(store, volume);
     for stack in stacks.iter().filter(|_| !is_stack_restore) {
         let name = &stack.spec.name;
-        description +=
-            &format!(", or \"ctl stack restore {name}\" returns code and data to one backup");
+        description += &format!(
+            ", or a restore of the stack (\"ctl stack restore {name}\") returns code and data to \
+             one backup"
+        );
     }
     description
 }
@@ -102,7 +104,7 @@ fn describe_jobs(volume: &Volume, jobs: &[&Service]) -> Option<String> {
     (!names.is_empty()).then(|| {
         format!(
             "gives {volume} data that may lack the results of {}; if the data needs a job, run it \
-             again with \"ctl service update --force SERVICE\"",
+             again (\"ctl service update --force SERVICE\")",
             names.join(", ")
         )
     })
@@ -124,8 +126,10 @@ fn code_since(
         );
         if !is_in_stack_restore(store, volume) {
             let name = &stack.spec.name;
-            description +=
-                &format!("; \"ctl stack restore {name}\" returns the code to a backup too");
+            description += &format!(
+                "; a restore of the stack (\"ctl stack restore {name}\") returns the code to a \
+                 backup too"
+            );
         }
         descriptions.push(description);
     }

@@ -148,8 +148,8 @@ impl Review<'_> {
             let stack = &stack.spec.name;
             let description = match self.request.origin {
                 Origin::GitSync => format!(
-                    "unsets variable {name}; to keep it, run \"ctl stack source update {stack} \
-                     --var {name}=VALUE\""
+                    "unsets variable {name}; to keep it, store it with the Git source (\"ctl \
+                     stack source update {stack} --var {name}=VALUE\")"
                 ),
                 _ => format!("unsets variable {name}, which had a value"),
             };

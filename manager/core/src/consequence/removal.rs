@@ -70,9 +70,10 @@ fn uploaded_files(review: &mut Review<'_>) {
         if is_removed && source.is_some_and(|source| source.uploaded) {
             let name = &old.spec.name;
             let description = format!(
-                "deletes the compose files and variables of stack {name}, which was last edited in \
-                 the dashboard, including any passwords for its volumes (to keep them, run \"ctl \
-                 stack export {name} DIR\" first, or \"ctl stack stop {name}\" instead)"
+                "deletes the compose files and variables of stack {name}, which was last edited \
+                 in the dashboard, including any passwords for its volumes (to keep them, run \
+                 \"ctl stack export {name} DIR\" first, or stop the stack instead (\"ctl stack \
+                 stop {name}\"))"
             );
             review.add(Kind::LostSource, name, &description);
         }

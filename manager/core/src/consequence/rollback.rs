@@ -111,8 +111,8 @@ fn service_revision(review: &mut Review<'_>, service: &Service) {
 
 fn add_revision(review: &mut Review<'_>, noun: &str, name: &str, number: u64) {
     let description = format!(
-        "returns {noun} {name} to revision {number}, which has failed or was rolled back; see \
-         \"ctl {noun} history {name}\", and choose a revision with --to"
+        "returns {noun} {name} to revision {number}, which has failed or was rolled back; see its \
+         history (\"ctl {noun} history {name}\"), and choose a revision (--to)"
     );
     review.add(Kind::RolledBackRevision, name, &description);
 }

@@ -19,7 +19,7 @@ pub enum DeployError {
     /// Rolling back a one-shot would release services that wait for its newer version.
     #[error(
         "cannot roll back only {service}: the new version of {dependent} waits for it, and would \
-         start without it; use \"ctl stack rollback\""
+         start without it; roll back the stack (\"ctl stack rollback\")"
     )]
     AwaitedOneShot {
         /// The one-shot service.
@@ -29,8 +29,9 @@ pub enum DeployError {
     },
     /// Secrets have changed both in the cluster and in the project.
     #[error(
-        "secret {} was rotated by hand, and the project has yet another value; pass --keep-secrets \
-         to keep the cluster's value, or --overwrite-secrets to use the project's",
+        "secret {} was rotated by hand, and the project has yet another value; overwrite it with \
+         the project's (--overwrite-secrets), or keep the cluster's value with \"ctl stack deploy \
+         --keep-secrets\"",
         names.join(", ")
     )]
     RotatedSecrets {
@@ -39,8 +40,8 @@ pub enum DeployError {
     },
     /// A rollback would give secrets or the variables of a Git source their earlier values.
     #[error(
-        "rolling back to revision {revision} would change {}; run the rollback in ctl with \
-         --keep-secrets to keep the current value, or --restore-secrets to restore the earlier value",
+        "rolling back to revision {revision} would change {}; choose whether to keep the current \
+         value (--keep-secrets in ctl) or restore the earlier value (--restore-secrets)",
         secrets_and_variables(names)
     )]
     RevertedSecrets {
@@ -67,8 +68,9 @@ pub enum DeployError {
     },
     /// A service would write to a database's data beside a service that the deploy does not remove.
     #[error(
-        "service {service} would write to {} beside {orphan}, which is not in the compose file but \
-         keeps running; pass --prune, or run \"ctl service rm {orphan}\"",
+        "service {service} would write to {} beside {orphan}, which is not in the compose file \
+         but keeps running; remove the services of other compose files (--prune), or run \"ctl \
+         service rm {orphan}\"",
         crate::volume::describe(.volume)
     )]
     OrphanedWriter {
@@ -154,8 +156,9 @@ pub enum DeployError {
     },
     /// A flag contradicts the choice that was made for a volume.
     #[error(
-        "--volume-replicas contradicts the choice that was made for volume {volume}; to change \
-         it, set x-shoal-replicas in the compose file or volume-replicas in --mount"
+        "the request (--volume-replicas) contradicts the choice that was made for volume \
+         {volume}; to change it, set x-shoal-replicas in the compose file (--mount has \
+         volume-replicas for that)"
     )]
     ReplicasDecided {
         /// The volume.
@@ -163,8 +166,8 @@ pub enum DeployError {
     },
     /// A deploy from another node would separate a service from its data.
     #[error(
-        "service {service} has written to {path} on node {node}; deploy from that node, or pass \
-         --relocate-paths to use this node's files instead"
+        "service {service} has written to {path} on node {node}; deploy from that node, or run \
+         \"ctl stack deploy --relocate-paths\" to use this node's files instead"
     )]
     DataOnOtherNode {
         /// The service.
@@ -296,7 +299,7 @@ pub enum DeployError {
     #[error(
         "volume {name} is written by {}, and a second writer corrupts most databases; give the \
          volume another name, mount it read-only, declare it \"external: true\" to share it, or \
-         copy the other stack with \"ctl stack clone\"", .services.join(", ")
+         clone the other stack (\"ctl stack clone\")", .services.join(", ")
     )]
     SharedVolume {
         /// The volume name.
@@ -306,9 +309,9 @@ pub enum DeployError {
     },
     /// Like [`Self::SharedVolume`], for a mount that cannot be declared external.
     #[error(
-        "{} is written by {}, and a second writer corrupts most databases; use other data, mount it \
-         read-only, or copy the other stack with \"ctl stack clone\"; to share it, set \
-         \"x-shoal-replicas: shared\", or volume-replicas=shared in --mount",
+        "{} is written by {}, and a second writer corrupts most databases; use other data, mount \
+         it read-only, or clone the other stack (\"ctl stack clone\"); to share it, set \
+         \"x-shoal-replicas: shared\" (--mount takes volume-replicas=shared)",
         crate::volume::describe(.name), .services.join(", ")
     )]
     SharedMount {
@@ -453,14 +456,16 @@ fn replica_choices(name: &str, other_users: &[String]) -> String {
         ),
     };
     let choices = if name.starts_with('/') {
-        "add \"x-shoal-replicas: shared\" (one node, one directory) or \"x-shoal-replicas: separate\" \
-         (a node per replica) to the bind mount in the compose file, or pass --volume-replicas shared \
-         to deploy or scale, or add volume-replicas=shared|separate to --mount"
+        "add \"x-shoal-replicas: shared\" (one node, one directory) or \"x-shoal-replicas: \
+         separate\" (a node per replica) to the bind mount in the compose file (--volume-replicas \
+         shared does that for a deploy or scale, and --mount takes \
+         volume-replicas=shared|separate)"
     } else {
-        "add \"x-shoal-replicas: shared\" (one node, one volume) or \"x-shoal-replicas: separate\" (a \
-         volume per replica) to the volume in the compose file, or pass --volume-replicas \
-         shared|separate to deploy or scale, or add volume-replicas=shared|separate to --mount; with \
-         the Docker CLI, set x-shoal-replicas as a label of the volume"
+        "add \"x-shoal-replicas: shared\" (one node, one volume) or \"x-shoal-replicas: \
+         separate\" (a volume per replica) to the volume in the compose file (--volume-replicas \
+         shared|separate does that for a deploy or scale, and --mount takes \
+         volume-replicas=shared|separate); with the Docker CLI, set x-shoal-replicas as a label \
+         of the volume"
     };
     format!("{advice}{choices}")
 }

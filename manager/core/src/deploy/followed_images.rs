@@ -81,7 +81,7 @@ fn policy_warning(
     {
         return Some(format!(
             "the cluster needs registry credentials to check {followed} for service {name}; \
-             unless it has them, deploy with --with-registry-auth"
+             unless it has them, give it a registry login (--with-registry-auth)"
         ));
     }
 

@@ -178,7 +178,7 @@ fn check_change(old: &Volume, bytes: u64) -> Result<(), MirrorProblem> {
     {
         let name = &old.name;
         return Err(MirrorProblem::Operation(format!(
-            "its {kind} is in progress; wait, or run \"ctl volume cancel {name}\""
+            "its {kind} is in progress; wait, or cancel it (\"ctl volume cancel {name}\")"
         )));
     }
 

@@ -48,7 +48,7 @@ pub fn keep_rotated_secrets(
             declared.keep_data = true;
             notes.push(format!(
                 "keeping secret {name}, which was rotated by hand; to use the project's value, \
-                 deploy with --overwrite-secrets"
+                 overwrite rotated secrets when you deploy (--overwrite-secrets)"
             ));
         }
 

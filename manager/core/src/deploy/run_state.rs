@@ -111,8 +111,7 @@ fn awaited(service: &Service, state: RunState, context: &Context<'_>) -> Awaited
     }
 }
 
-/// Keeps the automatic deploy in `changes` from starting the services and containers that a user has
-/// stopped.
+/// Keeps the deploy in `changes` from starting the services and containers that a user has stopped.
 pub fn keep_stopped(store: &Store, summary: &mut DeploySummary, changes: &mut Changes) {
     changes.withdraw(
         |object| matches!(object, Object::Task(task) if task.manual_stop == ManualStop::Canceled),
@@ -200,8 +199,8 @@ fn stop_warnings(store: &Store, service: &Service) -> Vec<String> {
 
     let unfinished = runs_old_spec(store, service).then(|| {
         format!(
-            "the update of {name} has not finished; to start the previous version later, first run \
-             \"ctl service rollback {name}\""
+            "the update of {name} has not finished; to start the previous version later, first \
+             roll it back (\"ctl service rollback {name}\")"
         )
     });
 
@@ -216,6 +215,7 @@ pub fn stopped_warning(store: &Store, id: ServiceId) -> Option<String> {
     let name =
         &store.service(id).filter(|service| service.run.state() == RunState::Stopped)?.spec.name;
     Some(format!(
-        "service {name} is stopped; the change applies after \"ctl service start {name}\""
+        "service {name} is stopped; the change applies after you start it (\"ctl service start \
+         {name}\")"
     ))
 }

@@ -198,7 +198,7 @@ fn check_data(
     let remedy = if is_declared_volume {
         "declare it \"external: true\" in all stacks but one"
     } else {
-        "set \"x-shoal-replicas: shared\", or volume-replicas=shared in --mount"
+        "set \"x-shoal-replicas: shared\" (--mount takes volume-replicas=shared)"
     };
     Ok(Some(format!(
         "{} is also written by {}, which corrupts most databases; if that is intended, {remedy}",

@@ -232,7 +232,7 @@ pub(super) fn check_complete(
     preview: &GitPreview,
     missing: &GitMissingInputs,
 ) -> Result<(), SourceError> {
-    let update = format!("ctl stack source update {}", preview.parent);
+    let parent = &preview.parent;
     let mut problems = Vec::new();
     for grant in &missing.grants {
         problems.push(format!(
@@ -243,18 +243,22 @@ pub(super) fn check_complete(
     for variable in missing.variables.iter().filter(|variable| variable.required) {
         let name = &variable.name;
         problems.push(format!(
-            "variable {name} has no value for previews; run \"{update} --preview-var {name}\""
+            "variable {name} has no value for previews; set it in the preview settings (\"ctl \
+             stack source update {parent} --preview-var {name}\")"
         ));
     }
     for path in &missing.files {
         let remedy = if path.rsplit('/').next() == Some(".env") {
-            format!("store its variables with \"{update} --preview-var NAME=VALUE\"")
+            format!(
+                "store its variables in the preview settings (\"ctl stack source update {parent} \
+                 --preview-var NAME=VALUE\")"
+            )
         } else if preview.data.is_empty() {
             "name another file in compose.preview.yaml".to_owned()
         } else {
             format!(
-                "name another file in compose.preview.yaml, or if stack {} stores it, run \
-                 \"{update} --preview-inherit {path}\"",
+                "name another file in compose.preview.yaml, or if stack {} stores it, run \"ctl \
+                 stack source update {parent} --preview-inherit {path}\"",
                 preview.data
             )
         };

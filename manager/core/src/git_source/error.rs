@@ -12,7 +12,9 @@ use crate::store::Conflict;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
 pub enum SourceError {
-    #[error("stack {0} has no Git source; add one with \"ctl stack deploy --git URL {0}\"")]
+    #[error(
+        "stack {0} has no Git source; deploy it from Git first (\"ctl stack deploy --git URL {0}\")"
+    )]
     Missing(String),
     #[error("invalid {field}: expected {expected}")]
     Invalid { field: String, expected: &'static str },
@@ -26,7 +28,7 @@ pub enum SourceError {
     #[error(
         "cannot grant {grants}: {users} may have left files, secrets, images, processes or source \
          settings in stack {stack}, which commits would use with this access; if you trust these \
-         deployers or have reviewed the stack, repeat the command with --trust-edits"
+         deployers or have reviewed the stack, confirm that you trust the edits (--trust-edits)"
     )]
     Edited { stack: String, users: String, grants: String },
     #[error(
@@ -53,20 +55,23 @@ pub enum SourceError {
         inspect = RemedyKind::GitSource.of(.0)
     )]
     Stale(String),
-    #[error("stack {0} already has a Git source; change it with \"ctl stack source update {0}\"")]
+    #[error(
+        "stack {0} already has a Git source; change its settings (\"ctl stack source update {0}\")"
+    )]
     Exists(String),
     #[error("cannot follow stack {stack}: {reason}")]
     Unfollowable { stack: String, reason: String },
     #[error(
-        "stack {stack} follows {followed}, so another branch, tag or commit has no effect; to stop \
-         following, add --follow \"\""
+        "stack {stack} follows {followed}, so another branch, tag or commit has no effect; stop \
+         following it first (--follow \"\")"
     )]
     Follows { stack: String, followed: String },
     #[error("cannot give previews {subject}: {reason}")]
     Unshareable { subject: String, reason: String },
     #[error(
-        "stack {stack} is a preview, which takes its settings from the Git source of {parent}; see \
-         the --preview options of \"ctl stack source update {parent}\""
+        "stack {stack} is a preview, which takes its settings from the Git source of {parent}; \
+         change the preview settings there (\"ctl stack source update {parent}\" has --preview \
+         options)"
     )]
     Preview { stack: String, parent: String },
     #[error("preview {0} is being removed; push to its branch to get a new preview")]

@@ -37,8 +37,8 @@ pub(super) fn consequences(
     for name in replaced_variables(store, source, request, [old, new]).into_iter().take(MAX_LISTED)
     {
         found.push(format!(
-            "loses the value of variable {name}; to keep it, run \"ctl stack \
-             source update {stack} --var {name}=VALUE\""
+            "loses the value of variable {name}; to keep it, store it with the Git source (\"ctl \
+             stack source update {stack} --var {name}=VALUE\")"
         ));
     }
     found

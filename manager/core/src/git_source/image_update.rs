@@ -47,7 +47,7 @@ pub fn status_notes(store: &Store) -> Vec<String> {
         [only] => format!("service {} does not run its", only.spec.name),
         all => format!("{} services do not run their", all.len()),
     };
-    vec![format!("{subject} tag's latest image; see `ctl image updates ls`")]
+    vec![format!("{subject} tag's latest image; see the image updates (`ctl image updates ls`)")]
 }
 
 fn describe(store: &Store, service: &Service, now: SystemTime) -> Option<ImageUpdate> {

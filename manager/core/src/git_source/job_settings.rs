@@ -52,7 +52,7 @@ fn check_constraints(texts: &[String]) -> Result<(), SourceError> {
     if can_volunteer {
         return Err(invalid(
             "one on node.labels, node.role or node.id, because a node can forge its other \
-             attributes; add a label with \"ctl node update --label-add\"",
+             attributes; add a label to a node (\"ctl node update --label-add\")",
         ));
     }
     Ok(())

@@ -178,7 +178,8 @@ pub(crate) fn cancel_sync(
 
     changes.update(context, source);
     vec![format!(
-        "the commit is not deployed; push another commit, or run \"ctl stack sync {stack}\""
+        "the commit is not deployed; push another commit, or sync again (\"ctl stack sync \
+         {stack}\")"
     )]
 }
 
@@ -273,7 +274,7 @@ pub(crate) fn bring_back(
 
     let restored = format!(
         "the Git source returns with its stored values{grants}, and is suspended; to sync again, \
-         run \"ctl stack source resume {}\"",
+         resume it (\"ctl stack source resume {}\")",
         saved.status.stack
     );
     [vec![restored], omissions].concat().join("; ")
@@ -330,7 +331,8 @@ fn withhold_credentials(source: &mut GitSource, context: &mut Context<'_>) -> Ve
     source.status.deploy_key.clear();
 
     secrets.webhook_secret = new_webhook_secret(context);
-    warnings.push(format!("its webhook secret is new, see \"ctl stack source webhook {stack}\""));
+    warnings
+        .push(format!("its webhook secret is new (\"ctl stack source webhook {stack}\" shows it)"));
     commit_status::turn_off(source);
     warnings
 }

@@ -175,8 +175,8 @@ pub(super) fn find_consequences(
         let name = stack_name(request);
         for secret in request.spec.iter().flat_map(|spec| secret_conflicts(store, spec)) {
             found.push(format!(
-                "replaces secret {secret}, which was rotated by hand; to keep it, run \"ctl stack \
-                 sync {name} --keep-secrets\""
+                "replaces secret {secret}, which was rotated by hand; to keep it, sync again and \
+                 keep rotated secrets (\"ctl stack sync {name} --keep-secrets\")"
             ));
         }
     }

@@ -180,7 +180,9 @@ impl<'a> CurrentRules<'a> {
 
         if !notes.is_empty() {
             notes.push(
-                "to restore the earlier routes exactly, add --accept public-route".to_owned(),
+                "to restore the earlier routes exactly, accept that they become public (--accept \
+                 public-route)"
+                    .to_owned(),
             );
         }
         notes

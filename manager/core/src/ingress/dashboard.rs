@@ -50,8 +50,8 @@ pub enum DomainError {
     LockedOut(String),
     /// A stack has reserved a port of the ingress.
     #[error(
-        "stack {stack} has reserved port {port}, which the ingress needs; release it with \"ctl \
-         stack release {stack} {port}\""
+        "stack {stack} has reserved port {port}, which the ingress needs; release it (\"ctl stack \
+         release {stack} {port}\")"
     )]
     PortReserved {
         /// The port and its protocol.

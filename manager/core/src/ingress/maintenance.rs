@@ -26,7 +26,9 @@ pub enum MaintenanceError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
     /// The selected stacks do not route the host.
-    #[error("no route of {scope} has exactly the host {host}; \"ctl ingress ls\" lists the routes")]
+    #[error(
+        "no route of {scope} has exactly the host {host}; check the routes (\"ctl ingress ls\")"
+    )]
     UnknownHost {
         /// The host.
         host: String,
@@ -34,7 +36,7 @@ pub enum MaintenanceError {
         scope: String,
     },
     /// The named stacks share the host.
-    #[error("the stacks {0} share this host; select one with --stack")]
+    #[error("the stacks {0} share this host; select one (--stack)")]
     SharedHost(String),
     /// The pages take too much space.
     #[error(
@@ -177,8 +179,8 @@ pub fn notes(store: &Store) -> Vec<String> {
 
         (!hosts.is_empty()).then(|| {
             format!(
-                "maintenance is on for {hosts}; end it with \
-                 \"ctl ingress maintenance off --stack {name}\""
+                "maintenance is on for {hosts}; end it when you are done (\"ctl ingress \
+                 maintenance off --stack {name}\")"
             )
         })
     });

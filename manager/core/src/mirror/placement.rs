@@ -41,13 +41,14 @@ pub fn obstacle(store: &Store) -> Option<String> {
     Some(if managers < MIN_MANAGERS {
         format!(
             "a failover needs {MIN_MANAGERS} managers, and the cluster has {managers}; add nodes \
-             and run \"ctl node promote NODE\""
+             and promote them (\"ctl node promote NODE\")"
         )
     } else if !encryption::is_on(store) {
         "replication needs network encryption; run \"ctl cluster update --encryption on\""
             .to_owned()
     } else if capable.take(2).count() < 2 {
-        "fewer than 2 nodes have DRBD; run \"ctl node check\" to see what a node lacks".to_owned()
+        "fewer than 2 nodes have DRBD; the checks of a node show what it lacks (\"ctl node check\")"
+            .to_owned()
     } else {
         return None;
     })

@@ -209,7 +209,7 @@ fn unusable_standby(
     } else if !is_connected && pair.failures() > 0 {
         let reason = format!(
             "the resync to {name} failed and is retried; check its disk, and the network between \
-             the nodes with \"ctl node check\""
+             the nodes (\"ctl node check\")"
         );
         (lacking, reason)
     } else if !is_resync_due {
@@ -289,7 +289,7 @@ fn without_standby(store: &Store, pair: &Pair<'_>, members: &[Arc<Volume>]) -> S
 
     if !incapable.is_empty() {
         let names = node_names(store, incapable.iter().map(|node| node.id));
-        refusals.push(format!("{names} cannot hold a mirror (see \"ctl node check\")"));
+        refusals.push(format!("{names} cannot hold a mirror (\"ctl node check\" shows why)"));
     }
     format!("no node can be the standby: {}", refusals.join("; "))
 }

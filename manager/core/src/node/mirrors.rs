@@ -71,14 +71,14 @@ fn standby_drain_risk(volume: &Volume) -> Option<String> {
     if mirror::awaits_choice(volume) {
         return Some(format!(
             "the copies of {volume} differ, and choosing the standby's after it has disconnected \
-             loses the later writes (see \"ctl status\")"
+             loses the later writes (\"ctl status\" has the details)"
         ));
     }
 
     has_state(volume, MirrorState::Syncing).then(|| {
         format!(
-            "the standby of {volume} is catching up (wait until \"ctl volume ls\" shows it as \
-             protected)"
+            "the standby of {volume} is catching up (wait until the list of volumes (\"ctl volume \
+             ls\") shows it as protected)"
         )
     })
 }

@@ -9,10 +9,12 @@ use crate::store::{Changes, Service, Stack, Store};
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApproveError {
     /// The canary of the named service has yet to run, or has failed.
-    #[error("the canary of service {0} is not running; see \"ctl service ps {0}\"")]
+    #[error("the canary of service {0} is not running; check its tasks (\"ctl service ps {0}\")")]
     NotRunning(String),
     /// No canary holds an update of the named stack, but its Git source has a commit to approve.
-    #[error("stack {0} has no canary; to approve its commit, run \"ctl stack source approve {0}\"")]
+    #[error(
+        "stack {0} has no canary; approve its commit instead (\"ctl stack source approve {0}\")"
+    )]
     AwaitedCommit(String),
     /// No canary holds an update of the named stack.
     #[error("stack {0} has no canary to approve")]

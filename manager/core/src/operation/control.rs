@@ -81,7 +81,7 @@ fn volume_note(store: &Store, activity: &Activity) -> String {
     match activity.operation.kind() {
         OperationKind::Backup => SKIPPED_BACKUP.to_owned(),
         OperationKind::Clone => {
-            "the original keeps its data; remove the clone with \"ctl stack rm\"".to_owned()
+            "the original keeps its data; remove the clone (\"ctl stack rm\")".to_owned()
         }
         kind => format!(
             "{subject} keeps its previous data and node, and the services that the {kind} has \

@@ -59,7 +59,7 @@ pub enum CloneError {
     #[error("two volumes would both be copied to {0}; give one another key in the compose file")]
     SameVolume(String),
     /// The backup of the described volume or path has failed.
-    #[error("the backup has no snapshot of {0}; choose a complete backup from \"ctl backup ls\"")]
+    #[error("the backup has no snapshot of {0}; choose a complete backup (\"ctl backup ls\")")]
     NoSnapshot(String),
     /// The stack to promote is an ordinary stack.
     #[error(

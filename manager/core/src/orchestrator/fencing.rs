@@ -116,14 +116,14 @@ pub(super) fn waiting_reason(store: &Store, task: &Task) -> String {
     let node_arg = node.map_or_else(|| "NODE".to_owned(), |node| node.shell_safe_name());
     if !task.spec.fenced {
         return format!(
-            "waiting for unreachable node {name}, where {}.{} may still write to shared storage; if \
-             the node is dead, run \"ctl node rm --force {node_arg}\"",
+            "waiting for unreachable node {name}, where {}.{} may still write to shared storage; \
+             if the node is dead, force its removal (\"ctl node rm --force {node_arg}\")",
             task.service_name, task.slot
         );
     }
     format!(
         "waiting for unreachable node {name} to stop {}.{} when its lease expires (fencing); if \
-         the node is dead, run \"ctl node rm --force {node_arg}\"",
+         the node is dead, force its removal (\"ctl node rm --force {node_arg}\")",
         task.service_name, task.slot
     )
 }

@@ -30,13 +30,13 @@ pub enum ReplayError {
     #[error("{volume} cannot be restored to {at}, which is {place}; {alternatives}")]
     Uncovered { volume: String, at: Timestamp, place: String, alternatives: String },
     #[error(
-        "a part of the saved log of {volume} is missing from its repository; select an earlier time \
-         with --at (at most {until}), or a backup by its ID"
+        "a part of the saved log of {volume} is missing from its repository; select a time up to \
+         {until} (--at), or a backup by its ID"
     )]
     MissingPart { volume: String, until: Timestamp },
     #[error(
-        "no service mounts {0}, so there is no image to replay its log with; for a removed stack, use \
-         \"ctl stack restore\", or select a snapshot by its ID"
+        "no service mounts {0}, so there is no image to replay its log with; restore the removed \
+         stack (\"ctl stack restore\"), or select a snapshot by its ID"
     )]
     NoService(String),
 }

@@ -30,7 +30,7 @@ use crate::volume::wal::time_of;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // the messages describe the variants
 pub enum PointError {
-    #[error("there is no backup of {0}; list the backups with \"ctl backup ls\"")]
+    #[error("there is no backup of {0}; check the list of backups (\"ctl backup ls\")")]
     NoBackup(String),
     #[error(
         "the repository has no backup of the cluster; check its location, or wait until the first \
@@ -56,8 +56,8 @@ pub enum PointError {
     )]
     NoPolicy(String),
     #[error(
-        "volume {0} has no snapshot of that time; select another backup, or restore single volumes \
-         with \"ctl volume restore\""
+        "volume {0} has no snapshot of that time; select another backup, or restore single \
+         volumes (\"ctl volume restore\")"
     )]
     NoSnapshot(String),
     #[error("volume {0}: {1}")]
@@ -356,7 +356,7 @@ fn drop_later_deploys(
     let warning = snapshots.last().filter(|newest| follows_deploy(newest)).map(|newest| {
         format!(
             "the newer snapshot {:.8} of {volume} is from a later deploy; to keep the current \
-             revision, use \"ctl volume restore\" instead",
+             revision, restore only the volume (\"ctl volume restore\")",
             newest.id
         )
     });

@@ -52,12 +52,12 @@ pub enum RestoreError {
     )]
     NoLoad(String),
     #[error(
-        "{volume} now belongs to service {service} of another stack; remove that service first, or \
-         restore a copy with \"ctl stack clone --at\""
+        "{volume} now belongs to service {service} of another stack; remove that service first, \
+         or restore a copy as a clone (\"ctl stack clone --at\")"
     )]
     Taken { volume: String, service: String },
     #[error(
-        "{0}; name the node that replaces a lost node{NODE_FLAG_NOTE}, or change the service's constraints"
+        "{0}; name the node that replaces a lost node (--node), or change the service's constraints"
     )]
     Unplaced(OperationError),
     #[error(
@@ -66,8 +66,8 @@ pub enum RestoreError {
     )]
     NoRevision,
     #[error(
-        "there is no present data to keep in {0}; restore the stack without --keep-data, or first \
-         restore that data with \"ctl volume restore\""
+        "there is no present data to keep in {0}; restore the stack with its data instead of \
+         keeping it (--keep-data), or first restore that volume (\"ctl volume restore\")"
     )]
     DataGone(String),
     #[error(transparent)]
@@ -83,9 +83,6 @@ pub enum RestoreError {
     #[error(transparent)]
     Conflict(#[from] Conflict),
 }
-
-/// The passage of [`RestoreError::Unplaced`] that applies only to `ctl`.
-pub const NODE_FLAG_NOTE: &str = " with --node";
 
 /// Returns the changes that advance at most one restore by one step.
 pub fn reconcile(store: &Store, context: &mut Context<'_>) -> Changes {
@@ -130,8 +127,8 @@ pub(crate) fn cancel(
     let failed = rollout.filter(|rollout| rollout.state() == StackRolloutState::Failed);
     if failed.is_some_and(|failed| failed.previous_revision != 0 && failed.restored_revision == 0) {
         notes.push(format!(
-            "the latest deploy has not succeeded and is not rolled back; to undo it, run \
-             \"ctl stack rollback {stack}\""
+            "the latest deploy has not succeeded and is not rolled back; to undo it, roll back \
+             (\"ctl stack rollback {stack}\")"
         ));
     }
     notes

@@ -79,7 +79,7 @@ fn rejects_invalid_payloads() {
     let mut cluster = Cluster::default();
     for (kind, name, size, expected) in [
         (PayloadKind::Secret, "key", MAX_SECRET_BYTES, ""),
-        (PayloadKind::Secret, "key", 1, "secret key already exists; to change its data"),
+        (PayloadKind::Secret, "key", 1, "secret key already exists; replace its data"),
         (PayloadKind::Config, "key", MAX_CONFIG_BYTES, ""),
         (PayloadKind::Secret, "big", MAX_SECRET_BYTES + 1, "a secret is limited to 512000 bytes"),
         (PayloadKind::Config, "big", MAX_CONFIG_BYTES + 1, "a config is limited to 1024000 bytes"),

@@ -22,8 +22,8 @@ const NODE_PORT_RANGE: RangeInclusive<u32> = 32_768..=60_999;
 /// A host name or port that belongs to another stack.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{name} belongs to stack {stack}, which used it earlier; an admin can release it with \"ctl \
-     stack release {stack} {quote}{name}{quote}\"",
+    "{name} belongs to stack {stack}, which used it earlier; an admin can release it (\"ctl stack \
+     release {stack} {quote}{name}{quote}\")",
     quote = if .name.contains('*') { "'" } else { "" }
 )]
 pub struct Reserved {

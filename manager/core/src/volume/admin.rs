@@ -24,7 +24,7 @@ pub enum VolumeError {
     #[error("{} has no copies to choose from; change its files directly, or restore a backup", describe(.0))]
     BackupOnly(String),
     /// The node has nothing to adopt.
-    #[error("node {node} has no volume {name}; list the copies with \"ctl volume ls --all-nodes\"")]
+    #[error("node {node} has no volume {name}; check its copies (\"ctl volume ls --all-nodes\")")]
     NoCopy {
         /// The volume.
         name: String,
@@ -55,7 +55,8 @@ pub enum VolumeError {
     },
     /// A standby cannot be adopted while its primary works.
     #[error(
-        "the primary of volume {name} is working; to use the standby without losing writes, run \"ctl volume move {name} --to {node}\""
+        "the primary of volume {name} is working; to use the standby without losing writes, move \
+         the volume there (\"ctl volume move {name} --to {node}\")"
     )]
     PrimaryRuns {
         /// The volume.
@@ -65,7 +66,9 @@ pub enum VolumeError {
     },
     /// The copies differ, and the services still write to the primary alone.
     #[error(
-        "the copy of volume {name} on {node} is not in sync with the primary, and lacks its later writes; to choose it anyway, stop the volume's services with \"ctl stack stop\" and repeat this command, which keeps the other copy as a stale copy"
+        "the copy of volume {name} on {node} is not in sync with the primary, and lacks its later \
+         writes; to choose it anyway, stop the volume's services (\"ctl stack stop\") and repeat \
+         this command, which keeps the other copy as a stale copy"
     )]
     StandbyBehind {
         /// The volume.
@@ -104,7 +107,9 @@ pub enum VolumeError {
 
 /// Another operation is running on the volume.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the {kind} of volume {name} is in progress; wait, or run \"ctl volume cancel {name}\"")]
+#[error(
+    "the {kind} of volume {name} is in progress; wait, or cancel it (\"ctl volume cancel {name}\")"
+)]
 pub struct Busy {
     name: String,
     kind: VolumeOperationKind,

@@ -50,10 +50,10 @@ pub(crate) fn choices_with_consent(
         // Without a time, the command would go back to the last snapshot once the node has returned.
         let at = Timestamp { nanos: 0, ..at };
         let restore = command("restore", &format!(" --at {at} --force"), Some(at));
-        choices.push(format!("restore the database as of {} with {restore}", age(at, lost_at)));
+        choices.push(format!("restore the database as of {} ({restore})", age(at, lost_at)));
     } else if let Some(at) = volume.backup.succeeded_at {
         let restore = command("restore", " --force", Some(at));
-        choices.push(format!("restore the backup of {} with {restore}", age(at, lost_at)));
+        choices.push(format!("restore the backup of {} ({restore})", age(at, lost_at)));
     }
     if volume.storage.backup_only {
         choices.push("deploy the stack again from another node".to_owned());
@@ -82,7 +82,7 @@ pub(crate) fn choices_with_consent(
         choices.push(format!("use another copy with {adopt}"));
     }
     choices.extend(copies);
-    choices.push(format!("start empty with {}", command("reset", "", Some(data_time::UNKNOWN))));
+    choices.push(format!("start empty ({})", command("reset", "", Some(data_time::UNKNOWN))));
     choices.extend(disposable_advice(volume, quote));
 
     // Offer the copies of a mirror first, because they are usually newer than any backup.

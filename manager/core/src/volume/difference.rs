@@ -13,16 +13,19 @@ pub enum VerifyRefusal {
     #[error("it has no mirror; add x-shoal-mirror to the volume, and deploy its stack")]
     NoMirror,
     /// The device holds no data yet, or no longer.
-    #[error("its mirror is not in use; see \"ctl volume ls --all-nodes\"")]
+    #[error("its mirror is not in use; check its copies (\"ctl volume ls --all-nodes\")")]
     NotInUse,
     /// The record comes from a backup, and the nodes have yet to confirm it.
-    #[error("its current copy is unknown after the cluster restore; see \"ctl status\"")]
+    #[error(
+        "its current copy is unknown after the cluster restore; check the cluster's status (\"ctl \
+         status\")"
+    )]
     Restored,
     /// There is only one copy.
-    #[error("it has no standby to compare with; \"ctl status\" shows why")]
+    #[error("it has no standby to compare with; the cluster's status shows why (\"ctl status\")")]
     NoStandby,
     /// The named node would stop the services whenever it returns.
-    #[error("its primary {0} is down or was removed; see \"ctl status\"")]
+    #[error("its primary {0} is down or was removed; check the cluster's status (\"ctl status\")")]
     PrimaryDown(String),
     /// The repair's writes would reach the standby, which may have the only intact copy.
     #[error(

@@ -39,14 +39,16 @@ pub(crate) fn primary_copy(store: &Store, volume: &Volume) -> Option<OfflineCopy
 /// Lists the commands that work on an offline primary, as a further choice in a sentence.
 pub(super) fn choices(store: &Store, volume: &Volume) -> Option<String> {
     let name = &volume.name;
-    let save =
-        format!("save the data with \"ctl volume export {name}\" or \"ctl volume backup {name}\"");
+    let save = format!(
+        "download the files (\"ctl volume export {name}\") or back them up (\"ctl volume backup \
+         {name}\")"
+    );
 
     Some(match primary_copy(store, volume)? {
         OfflineCopy::Unconfirmed => save,
         OfflineCopy::Current => format!(
-            "{save}, or run without a mirror by deleting x-shoal-mirror and deploying with \
-             --remove-mirrors"
+            "{save}, or run without a mirror by deleting x-shoal-mirror and accepting that when \
+             you deploy (--remove-mirrors)"
         ),
     })
 }

@@ -86,7 +86,7 @@ impl Unavailable {
             Self::Stale { name, node } => WaitReason::new(
                 format!("{node} has a stale or different copy of {}", describe(name)),
                 format!(
-                    "find the current copy with \"ctl volume ls --all-nodes\", {}",
+                    "find the current copy (\"ctl volume ls --all-nodes\"), {}",
                     alternatives(name)
                 ),
             ),
@@ -111,7 +111,7 @@ impl Unavailable {
                 ),
                 format!(
                     "start its agent, run \"ctl node reclaim NODE\" if the host has rejoined, or \
-                     remove it with \"ctl node rm {node}\""
+                     remove it (\"ctl node rm {node}\")"
                 ),
             ),
             Self::External { name } => WaitReason::new(
@@ -123,13 +123,13 @@ impl Unavailable {
                     "" => format!("the preview waits for a copy of the data of stack {original}"),
                     _ => format!("the data of stack {original} cannot be copied: {error}"),
                 },
-                format!("see \"ctl stack ps {original}\""),
+                format!("check the tasks of {original} (\"ctl stack ps {original}\")"),
             ),
             Self::Unfilled { name, stack } => WaitReason::new(
                 format!("volume {name} did not receive the original's data"),
                 format!(
-                    "run \"ctl stack rm -v {stack}\" and clone again, or start empty with \"ctl \
-                     volume reset {name}\""
+                    "run \"ctl stack rm -v {stack}\" and clone again, or start empty (\"ctl \
+                     volume reset {name}\")"
                 ),
             ),
             Self::Unrestored { name, choices } => WaitReason::new(
@@ -152,7 +152,7 @@ impl Unavailable {
 /// Describes the commands that give up the current copy.
 fn alternatives(name: &str) -> String {
     format!(
-        "use another copy with \"ctl volume adopt {name} --node NODE\", or start empty with \"ctl \
-         volume reset {name}\""
+        "use another copy with \"ctl volume adopt {name} --node NODE\", or start empty (\"ctl \
+         volume reset {name}\")"
     )
 }

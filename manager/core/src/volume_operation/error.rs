@@ -51,11 +51,11 @@ pub enum OperationError {
     NodeDown(String),
     #[error("the host of node {0} is shutting down; try again when it has returned")]
     HostShutdown(String),
-    #[error("volume {0} has no current copy; see \"ctl volume ls --all-nodes\"")]
+    #[error("volume {0} has no current copy; check its copies (\"ctl volume ls --all-nodes\")")]
     NoData(String),
     #[error(
         "the {kind} of volume {name} waits for its node to put the new copy in place; repair that \
-         node, or replace the data with \"ctl volume restore\""
+         node, or restore a backup (\"ctl volume restore\")"
     )]
     Stuck { name: String, kind: VolumeOperationKind },
     #[error(
@@ -65,7 +65,7 @@ pub enum OperationError {
     Unmanaged { name: String, node: String },
     #[error("volume {name} is already on node {node}")]
     AlreadyThere { name: String, node: String },
-    #[error("volume {0} already exists; use --force to replace its data")]
+    #[error("volume {0} already exists; choose another name, or replace its data (--force)")]
     Exists(String),
     #[error(
         "node {node} has another volume named {name}; remove it there with \"ctl volume rm {name}\""
@@ -87,7 +87,7 @@ pub enum OperationError {
     PinnedByPath { service: String, path: String },
     #[error(
         "volume {0} is used by the same services and would stay behind; move the volumes together \
-         with \"ctl volume move\""
+         (\"ctl volume move\")"
     )]
     LeftBehind(String),
     #[error(
@@ -107,7 +107,7 @@ pub enum OperationError {
     NewPrimary { name: String, node: String },
     #[error(
         "volume {name} would be unprotected until node {node} has replaced its standby and caught \
-         up; use --force to accept that, or move it to its standby with --to {standby}"
+         up; accept that (--force), or move it to its standby on {standby} (--to {standby})"
     )]
     ProtectionLapses { name: String, node: String, standby: String },
     #[error("no other node is available for volume {0}")]

@@ -130,7 +130,7 @@ fn warnings(
     if has_override_file && source.secrets.override_file.is_empty() {
         warnings.push(format!(
             "the override file of {} is not copied, because it can have values of that \
-             environment; add one with --override-file",
+             environment; add one (--override-file)",
             request.copy_from
         ));
     }

@@ -42,8 +42,9 @@ pub(crate) enum ProviderError {
     #[error("the CNAME records of {0} form a loop")]
     CnameLoop(String),
     #[error(
-        "the TXT record {0} did not appear on {1}; raise --propagation-timeout, or give the \
-         provider a public resolver if the leader sees a private view of the zone"
+        "the TXT record {0} did not appear on {1}; raise the provider's propagation timeout \
+         (--propagation-timeout), or give the provider a public resolver if the leader sees a \
+         private view of the zone"
     )]
     NotPropagated(String, String),
 }

@@ -22,7 +22,10 @@ const MAX_URL_LEN: usize = 128;
 pub(super) enum PostError {
     #[error("the source's CA is not a valid certificate")]
     Ca,
-    #[error("cannot reach the server; check the forge URL, and --git-ca for a private CA")]
+    #[error(
+        "cannot reach the server; check the forge URL, and add a private CA if it has one \
+         (--git-ca)"
+    )]
     Unreachable,
     #[error("the server responded with {0}{advice}", advice = advice(*.0))]
     Rejected(StatusCode),

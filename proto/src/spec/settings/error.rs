@@ -121,8 +121,8 @@ pub enum SettingError {
     UsernsMode(String),
     /// The option gives access to the host, which a user namespace cannot have.
     #[error(
-        "{0} cannot be used in a user namespace, whose root has no privileges on the host; add \
-         --userns host"
+        "{0} cannot be used in a user namespace, whose root has no privileges on the host; use \
+         the host's user namespace (--userns host)"
     )]
     UsernsConflict(&'static str),
 }

@@ -5,7 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import type { Remedy } from "@/model/advice";
 import { pageVisible } from "@/state/page";
 import { errorInfo, errorMessage, isTransient } from "./errors";
-import { keepLoading, type Schedule } from "./reload";
+import { keepLoading, type LoadOptions, type Schedule } from "./reload";
 
 /** Counts completed actions. Every query reloads after an action. */
 const actionCount = signal(0);
@@ -13,6 +13,8 @@ const actionCount = signal(0);
 export interface Query<T> {
   data?: T;
   error?: string;
+  /** What the error recommends. */
+  remedies?: Remedy[];
 }
 
 interface QueryOptions<T> extends Schedule<T> {
@@ -31,7 +33,7 @@ export function useAbortableEffect(run: (abort: AbortSignal) => unknown, inputs:
 
 /** Loads the data that `keys` identify. Retries after errors, and pauses in a hidden tab. */
 export function useQuery<T>(
-  load: (options: { signal: AbortSignal }) => Promise<T>,
+  load: (options: LoadOptions) => Promise<T>,
   keys: (string | number | bigint | undefined)[],
   { version, ...schedule }: QueryOptions<T> = {},
 ): Query<T> {
@@ -42,7 +44,7 @@ export function useQuery<T>(
   useAbortableEffect(
     (abort) =>
       visible &&
-      keepLoading(() => load({ signal: abort }), schedule, abort, {
+      keepLoading(load, schedule, abort, {
         data: (data) => setResult({ key, data }),
         // Only an outage keeps the previous result. After a refusal, a reload would show none.
         error: (error) =>
@@ -50,6 +52,7 @@ export function useQuery<T>(
             ...(previous.key === key && isTransient(error) && previous),
             key,
             error: errorMessage(error),
+            remedies: errorInfo(error).remedies,
           })),
       }),
     [key, version, visible, actionCount.value],

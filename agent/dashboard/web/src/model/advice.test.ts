@@ -43,30 +43,27 @@ test("advice does not point to where the user already is", () => {
   assert.equal(markdown("It is lost.", [volume], "/volumes/db"), "It is lost.");
 });
 
-test("without a remedy, a command or flag becomes the name of its control, and no link", () => {
+test("an aside for the terminal is left out, and any other flag or command stays", () => {
   for (const [message, expected] of [
-    [
-      'an admin can release it with "ctl stack release shop shop.lan"',
-      "an admin can release it with Release on the page of shop",
-    ],
-    [
-      'variable X is stored only for staging; to set it, run "ctl stack source update a --var X"',
-      "variable X is stored only for staging; to set it, use Set variables on this page",
-    ],
-    ['run "ctl secret update key FILE"', "use Replace on the Secrets page"],
-    ['run "ctl volume move db --to NODE"', "use Move on the page of db"],
-    ['run "ctl node promote NODE"', "use Promote on the node's page"],
-    ["move it to its standby with --to w2", "move it to its standby on w2"],
-    [
-      "deploy its Dockerfile with --domain HOST:PORT or --override-file FILE",
-      "deploy its Dockerfile with a domain or an override file",
-    ],
-    [
-      "run `ctl volume verify db --repair-filesystem`",
-      "run `ctl volume verify db --repair-filesystem`",
-    ],
+    ["force the removal (--force) if it is off", "force the removal if it is off"],
+    ['restore it ("ctl volume restore db" (runs a again)), or wait', "restore it, or wait"],
+    ["check the status (`ctl status`).", "check the status."],
+    ["npm ci --force failed (exit code 1)", "npm ci --force failed (exit code 1)"],
+    ['run "ctl cluster resume"', "run `ctl cluster resume`"],
   ] as const)
-    assert.equal(markdown(message, [], "/stacks/a/git"), expected);
+    assert.equal(markdown(message, []), expected);
+});
+
+test("a refusal links to the control of the action that it describes", () => {
+  const release = { kind: RemedyKind.RELEASE_RESERVATION, name: "shop", command: "" };
+  assert.equal(
+    markdown('an admin can release it ("ctl stack release shop 80")', [release]),
+    "an admin can release it. Use [Release on the page of shop](/stacks/shop).",
+  );
+  assert.equal(
+    markdown('it lacks DRBD ("ctl node check")', [checks]),
+    "it lacks DRBD ([the node's checks](/nodes))",
+  );
 });
 
 test("a message stays as it is with a remedy of a newer release", () => {

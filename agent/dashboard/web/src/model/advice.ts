@@ -1,9 +1,8 @@
 // Turns the remedies that accompany a message from the API into links to views.
 
 import { type Remedy as ApiRemedy, RemedyKind } from "@/generated";
-import { controlOf, withoutFlags } from "./controls";
 import { capitalize } from "./format";
-import { gitTab, node, page, service, stack, type Target, volume } from "./views";
+import { gitTab, node, overview, page, service, stack, type Target, volume } from "./views";
 
 export type Remedy = Pick<ApiRemedy, "kind" | "name" | "command"> & { commandNote?: string };
 
@@ -15,7 +14,7 @@ export interface AdvicePart {
 }
 
 /** The view of each action, and the button there that performs it. */
-const TARGETS: Record<RemedyKind, Target | undefined> = {
+export const TARGETS: Record<RemedyKind, Target | undefined> = {
   [RemedyKind.UNSPECIFIED]: undefined,
   [RemedyKind.SERVICE_LOGS]: [service("logs", "/logs")],
   [RemedyKind.SERVICE_TASKS]: [service("overview")],
@@ -60,14 +59,23 @@ const TARGETS: Record<RemedyKind, Target | undefined> = {
   [RemedyKind.SYNC_SOURCE]: [gitTab, "Sync now"],
   [RemedyKind.APPROVE_CANARY]: [stack("page"), "Approve"],
   [RemedyKind.NOTIFIERS]: [page("Alerts")],
+  [RemedyKind.RELEASE_RESERVATION]: [stack("page"), "Release"],
+  [RemedyKind.CANCEL_OPERATION]: [overview, "Cancel"],
+  [RemedyKind.USERS]: [page("Team")],
+  [RemedyKind.UPDATE_CONFIG]: [page("Configs"), "Edit"],
+  [RemedyKind.CLONE_STACK]: [stack("page"), "Clone"],
+  [RemedyKind.RESTORE_VOLUME]: [volume("page"), "Restore"],
+  [RemedyKind.STACK_REVISIONS]: [stack("revisions", "/revisions")],
 };
 
 /** The markup for code in a message. */
 const QUOTED = /(`[^`]+`|"ctl [^"]+")/;
+/** The markup for what only a terminal needs: a parenthesis that starts with a flag or a command. */
+const TERMINAL_ASIDE = / \((?:--[a-z]|["`]ctl )(?:[^()]|\([^()]*\))*\)/g;
 
 interface Destination {
   text: string;
-  /** Unset if the user is already there, or if no remedy names the place. */
+  /** Unset if the user is already there. */
   href?: string;
   isButton: boolean;
 }
@@ -89,12 +97,6 @@ function destination({ kind, name }: Remedy, location: string): Destination | un
   return target && describe(target, name, location);
 }
 
-/** Names the control of a command that has no remedy. It gets no link: a container may be its author. */
-function namedControl(command: string, location: string): Destination | undefined {
-  const control = controlOf(command);
-  return control && { ...describe(control.target, control.name, location), href: undefined };
-}
-
 /** Adapts the word before a command to the view or button that replaces the command. */
 function leadIn(text: string, { href, isButton }: Destination): string {
   const forView = href
@@ -104,30 +106,33 @@ function leadIn(text: string, { href, isButton }: Destination): string {
   return text.replace(/\b(\w+) $/, (_, word) => `${words[word] ?? word} `);
 }
 
-/** Removes the passages that only explain a command which a view replaces. */
-function withoutNotes(message: string, remedies: readonly Remedy[]): string {
-  return remedies
-    .filter(({ kind }) => TARGETS[kind])
-    .reduce((text, { commandNote = "" }) => text.replaceAll(commandNote, ""), message);
+/** Removes the passages that only a terminal needs. An aside stays if a link replaces its command. */
+export function withoutAsides(message: string, remedies: readonly Remedy[] = []): string {
+  const known = remedies.filter(({ kind }) => TARGETS[kind]);
+  const hasLink = (aside: string) =>
+    known.some(({ command }) => aside.split(QUOTED)[1]?.slice(1, -1) === command);
+  return known
+    .reduce((text, { commandNote = "" }) => text.replaceAll(commandNote, ""), message)
+    .replace(TERMINAL_ASIDE, (aside) => (hasLink(aside) ? aside : ""));
 }
 
 /**
- * Splits a message into parts, in which each remedy replaces its command. Other commands and
- * flags become the names of their controls, if they have any. Nothing links to `location`, the current path.
+ * Splits a message into parts, in which each remedy replaces its command. Nothing links to
+ * `location`, the current path.
  */
 export function replaceCommands(
   message: string,
   remedies: readonly Remedy[],
   location: string,
 ): AdvicePart[] {
-  const parts: AdvicePart[] = withoutFlags(withoutNotes(message, remedies))
+  const parts: AdvicePart[] = withoutAsides(message, remedies)
     .split(QUOTED)
     .map((text, index) => (index % 2 ? { code: text.slice(1, -1) } : { text }));
   const commands = parts.map(({ code }) => code);
 
   for (const [index, code] of commands.entries()) {
     const remedy = remedies.find(({ command }) => command === code);
-    const place = remedy ? destination(remedy, location) : code && namedControl(code, location);
+    const place = remedy && destination(remedy, location);
     if (!place) continue;
 
     const before = parts[index - 1]?.text ?? "";
@@ -151,8 +156,13 @@ export function adviceParts(
     const place = destination(remedy, location);
     if (!place?.href) continue;
 
-    const verb = place.isButton ? " Use " : " See ";
-    parts.push({ text: verb }, { text: place.text, href: place.href }, { text: "." });
+    const period = parts.at(-1)?.text?.endsWith(".") ? "" : ".";
+    const verb = place.isButton ? "Use" : "See";
+    parts.push(
+      { text: `${period} ${verb} ` },
+      { text: place.text, href: place.href },
+      { text: "." },
+    );
   }
   return parts;
 }

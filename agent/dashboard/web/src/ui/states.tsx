@@ -85,7 +85,7 @@ export function Notice({
 
 /** Renders the data of a query, or its loading or error state. */
 export function Loaded<T>({
-  query: { data, error },
+  query: { data, error, remedies },
   children,
 }: {
   query: Query<T>;
@@ -94,7 +94,7 @@ export function Loaded<T>({
   if (data === undefined) {
     return error ? (
       <Empty icon={CloudAlertIcon} title="Cannot load this data">
-        {error}
+        <Message text={error} remedies={remedies} />
       </Empty>
     ) : (
       <Loading />
@@ -103,7 +103,7 @@ export function Loaded<T>({
   return (
     <>
       {error && (
-        <Notice tone="warning" title="This data may be outdated">
+        <Notice tone="warning" title="This data may be outdated" remedies={remedies}>
           {error}
         </Notice>
       )}

@@ -1,6 +1,7 @@
 //! Lists the entries in the output of `git archive`, without trusting it to be well formed.
 //!
-//! Further archives can follow it. They fill in submodules, and replace LFS pointer files.
+//! Further archives can follow it. They fill in submodules, and replace LFS pointer files and the
+//! FIFOs that stand for entries which have not been exported yet.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -56,10 +57,18 @@ impl Seek for HeaderReader<'_> {
     }
 }
 
-pub(super) fn read(archive: &OwnedFd, max_entries: usize) -> io::Result<BTreeMap<PathBuf, Node>> {
+/// The contents of an archive, by absolute path.
+pub(super) struct Index {
+    pub(super) nodes: BTreeMap<PathBuf, Node>,
+    /// The link names of directories, which hold their versions. Git itself writes none.
+    pub(super) versions: BTreeMap<PathBuf, PathBuf>,
+}
+
+pub(super) fn read(archive: &OwnedFd, max_entries: usize) -> io::Result<Index> {
     let cursor = Cursor { archive, position: 0 };
     let remaining = &Cell::new(MAX_HEADER_BYTES);
     let mut nodes = BTreeMap::from([(PathBuf::from(ROOT), Node::Dir)]);
+    let mut versions = BTreeMap::new();
     let max_name_bytes = max_entries * NAME_BYTES_PER_ENTRY;
     let mut name_bytes = 0;
 
@@ -73,8 +82,8 @@ pub(super) fn read(archive: &OwnedFd, max_entries: usize) -> io::Result<BTreeMap
         name_bytes += name.as_os_str().len() + target.as_os_str().len();
         if nodes.len() > max_entries || name_bytes > max_name_bytes {
             return Err(io::Error::other(format!(
-                "it has more than {max_entries} files or {} MiB of paths; an admin can allow more \
-                 with \"ctl stack source update --fetch-limit\"",
+                "it has more than {max_entries} files or {} MiB of paths; an admin can raise the \
+                 fetch limit (\"ctl stack source update --fetch-limit\")",
                 max_name_bytes >> 20
             )));
         }
@@ -83,7 +92,8 @@ pub(super) fn read(archive: &OwnedFd, max_entries: usize) -> io::Result<BTreeMap
             EntryType::XGlobalHeader => continue,
             // Git has no empty directories, except for submodules.
             EntryType::Directory => Node::Submodule,
-            EntryType::Symlink => Node::Symlink(target.into_owned()),
+            EntryType::Fifo => Node::Deferred,
+            EntryType::Symlink => Node::Symlink(target.to_path_buf()),
             EntryType::Regular => Node::File {
                 offset: entry.raw_file_position(),
                 size: entry.size(),
@@ -99,12 +109,16 @@ pub(super) fn read(archive: &OwnedFd, max_entries: usize) -> io::Result<BTreeMap
             _ => return Err(invalid()),
         }
         let node = match (nodes.get(&path), node) {
-            (Some(Node::Submodule), Node::Submodule) => Node::Dir,
-            (Some(Node::File { .. }), node @ Node::File { .. }) | (None, node) => node,
+            (Some(Node::Submodule | Node::Dir), Node::Submodule) => Node::Dir,
+            (Some(Node::File { .. }), node @ Node::File { .. })
+            | (None | Some(Node::Deferred), node) => node,
             (Some(_), _) => return Err(invalid()),
         };
+        if entry.header().entry_type().is_dir() && !target.as_os_str().is_empty() {
+            versions.insert(path.clone(), target.to_path_buf());
+        }
         nodes.insert(path, node);
         remaining.set(MAX_HEADER_BYTES);
     }
-    Ok(nodes)
+    Ok(Index { nodes, versions })
 }

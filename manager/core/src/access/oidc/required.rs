@@ -18,7 +18,7 @@ pub enum SsoRequired {
     Login,
     #[error(
         "this cluster requires single sign-on, so it has no invitations or login links; give \
-         access with \"ctl oidc add-rule\""
+         access with a rule (\"ctl oidc add-rule\")"
     )]
     Invitation,
     #[error(

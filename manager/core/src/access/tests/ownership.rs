@@ -168,7 +168,7 @@ fn reservation_holds_against_races_and_the_allocator_and_ends_with_the_stack() {
     deploy_as_admin(cluster, stack("b", &[], &[]));
     let conflict = cluster.store.clone().apply(1000, changes).unwrap_err().to_string();
     assert!(conflict.contains("is taken by stack"), "{conflict}");
-    assert!(refusal(cluster, late.clone()).ends_with("\"ctl stack release b 30000/tcp\""));
+    assert!(refusal(cluster, late.clone()).ends_with("(\"ctl stack release b 30000/tcp\")"));
     assert!(refusal(cluster, stack("a", &[], &["x.org"])).contains("release b 80/tcp"));
 
     deploy_as_admin(cluster, stack("c", &[port(0)], &[]));

@@ -172,7 +172,8 @@ impl Scan<'_> {
         if let Some(loss) = record::describe_loss(stored) {
             let step = format!(
                 "Find out who deleted them, and recover the bucket's earlier versions before they \
-                 expire. Then run `ctl backup check --acknowledge-loss {name}`."
+                 expire. Then acknowledge the loss (`ctl backup check --acknowledge-loss \
+                 {name}`)."
             );
             let subject = self.repository_subject(stored);
             self.report(BackupLost, subject, &format!("has lost backups: {loss}"), step);
@@ -185,8 +186,8 @@ impl Scan<'_> {
                 "has snapshots that this cluster has not recorded, such as {id:.8}; they may be forged"
             );
             let step = format!(
-                "List them with `ctl volume snapshots {name}`, find out who created them, and delete \
-                 them with `ctl backup forget`."
+                "List the volume's snapshots (`ctl volume snapshots {name}`), find out who \
+                 created them, and delete them with `ctl backup forget`."
             );
             let subject = self.repository_subject(stored);
             self.report(BackupUnrecorded, subject, &text, step);

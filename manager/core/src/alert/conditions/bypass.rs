@@ -33,8 +33,8 @@ impl Scan<'_> {
 
                 let text =
                     format!("publishes port {mapping}, which bypasses the access rules of {route}");
-                let step = "Remove the port, or give it the host address 127.0.0.1. To keep it open, \
-                            deploy with `--accept bypassed-route`.";
+                let step = "Remove the port, or give it the host address 127.0.0.1. To keep it \
+                     open, accept that when you deploy (--accept bypassed-route).";
                 self.report(RouteBypassed, self.service_subject(service), &text, step);
             }
         }

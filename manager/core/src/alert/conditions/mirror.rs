@@ -58,7 +58,10 @@ impl Scan<'_> {
     fn degraded_mirror(&mut self, volume: &Volume, device: &VolumeMirror, status: &MirrorStatus) {
         let is_resyncing = status.resync_percent.is_some();
         let (reason, step) = match is_resyncing {
-            true => ("its standby is catching up", "Follow the resync with `ctl status`.".into()),
+            true => (
+                "its standby is catching up",
+                "Follow the resync in the cluster's status (`ctl status`).".into(),
+            ),
             false => (status.message.as_str(), next_step::mirror::degraded(self.store, volume)),
         };
         let standby = volume.mirror_report(self.store, volume.standby());

@@ -20,7 +20,9 @@ pub(in crate::alert) fn waiting(store: &Store, volume: &Volume) -> Advice {
              responds."
         ),
         (Some(report), _) if report.primary && is_repairing => {
-            "Wait for the repair of the filesystem, and follow it with `ctl status`.".to_owned()
+            "Wait for the repair of the filesystem, and follow it in the cluster's status (`ctl \
+             status`)."
+                .to_owned()
         }
         (Some(report), _) if !report.mounted && !report.filesystem_problem.is_empty() => {
             filesystem(volume)
@@ -81,7 +83,8 @@ pub(in crate::alert) fn different(volume: &Volume) -> String {
              blocks of the other copy.",
             volume.name
         ),
-        false => "Follow the repair with `ctl status`, and look for disk errors on both nodes."
+        false => "Follow the repair in the cluster's status (`ctl status`), and look for disk \
+             errors on both nodes."
             .to_owned(),
     }
 }

@@ -126,7 +126,7 @@ fn each_state_restricts_only_its_actions() {
         (
             stop_stack,
             &[
-                (Sync, Hold, r#"the stack is stopped (run "ctl stack start app")"#),
+                (Sync, Hold, r#"the stack is stopped ("ctl stack start app" starts it)"#),
                 (ImageUpdate, Refuse, NOT_RUNNING),
             ],
         ),

@@ -13,7 +13,9 @@ impl Overrides<'_> {
         let was_offline = spec.task().container().labels.contains_key(CLONE_OFFLINE_LABEL);
         if mark(self.origin, clone, spec) && !was_offline {
             let exception = match self.origin.preview {
-                Some(_) => "unless an admin sets --preview-outbound".to_owned(),
+                Some(_) => {
+                    "unless an admin allows that for previews (--preview-outbound)".to_owned()
+                }
                 None => {
                     format!("except from services with the label {CLONE_OUTBOUND_LABEL}={clone}")
                 }

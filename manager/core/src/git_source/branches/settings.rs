@@ -82,7 +82,7 @@ fn select(
     // The longest host of a preview has one label of 63 characters before the domain.
     let is_domain = check_host(&format!("{}.{}", "x".repeat(63), settings.domain)).is_ok();
     let field = format!("preview domain {:?}", settings.domain);
-    require(is_domain, &field, "a DNS name, as in --preview-domain preview.example.com")?;
+    require(is_domain, &field, "a DNS name such as preview.example.com (--preview-domain)")?;
     require(settings.limit <= MAX_LIMIT, "limit of previews", "at most 50")?;
 
     let data_stack_id = match settings.data.as_str() {
@@ -162,7 +162,8 @@ fn check_values(store: &Store, source: &GitSource) -> Result<(), SourceError> {
         let variable = data.and_then(|data| data.secrets.variables.get(name));
         let file = data.and_then(|data| data.secrets.files.get(name));
         if variable.is_none() && file.is_none() {
-            let reason = "the Git source of --preview-data has no such variable or secret file";
+            let reason = "the Git source that provides the data (--preview-data) has no such \
+                 variable or secret file";
             return Err(unshareable(name.clone(), reason));
         }
         let is_shared = variable

@@ -103,7 +103,7 @@ fn select_forge(
     let kind = [settings.kind(), old.kind(), public_kind]
         .into_iter()
         .find(|kind| *kind != GitForgeKind::Unspecified)
-        .ok_or_else(|| invalid("forge", "the kind of server, as in --forge gitea"))?;
+        .ok_or_else(|| invalid("forge", "the kind of Git server (--forge gitea, for example)"))?;
 
     let api_url = match public {
         _ if !settings.api_url.is_empty() => settings.api_url.trim_end_matches('/').to_owned(),
@@ -124,7 +124,8 @@ fn default_api_url(url: &GitUrl, kind: GitForgeKind) -> Result<String, SourceErr
         GitScheme::Https => ("https", 443),
         GitScheme::Http => ("http", 80),
         GitScheme::Ssh => {
-            let expected = "--forge-url, because an SSH URL does not have the API's address";
+            let expected = "the API URL (--forge-url), because an SSH URL does not have the API's \
+                 address";
             return Err(invalid("forge URL", expected));
         }
     };

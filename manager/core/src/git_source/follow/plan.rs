@@ -28,16 +28,17 @@ pub fn describe(store: &Store, source: &GitSource, plan: &mut StackPlan) {
     plan.warnings.extend(release.warnings.iter().cloned());
     let is_built = |service: &String| release.builds.iter().any(|build| build.service == *service);
     for service in follow.rebuild.iter().filter(|service| !is_built(service)) {
-        plan.warnings
-            .push(format!("--rebuild names service {service}, which {other} does not build"));
+        plan.warnings.push(format!(
+            "the services to rebuild (--rebuild) include {service}, which {other} does not build"
+        ));
     }
 
     let Some(upstream) = followed(store, follow) else { return };
     let (theirs, ours) = (&upstream.secrets, &source.secrets);
     for name in theirs.variables.keys().filter(|name| !ours.variables.contains_key(*name)) {
         plan.warnings.push(format!(
-            "variable {name} is stored only for {other}; to set it, run \"ctl stack source update \
-             {own} --var {name}\""
+            "variable {name} is stored only for {other}; set it for this stack too (\"ctl stack \
+             source update {own} --var {name}\")"
         ));
     }
     for path in theirs.files.keys().filter(|path| !ours.files.contains_key(*path)) {

@@ -42,7 +42,7 @@ pub enum ApplyError {
     Check(String),
     #[error("its tag has moved again; review the new image and try again")]
     Moved,
-    #[error("{0}; add --retry to use the image anyway")]
+    #[error("{0}; to use it anyway, retry the image (--retry)")]
     Rejected(String),
     #[error(transparent)]
     Held(#[from] Obstacle),

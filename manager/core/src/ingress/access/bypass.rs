@@ -129,9 +129,9 @@ pub(crate) fn confine(
         LOOPBACK.clone_into(&mut spec.ports[bypass.position].host_ip);
         let Bypass { service, mapping, route, .. } = bypass;
         warnings.push(format!(
-            "port {mapping} of service {service} is published only on {LOOPBACK}, because it would \
-             bypass the access rules of {route}; to open it, give it a host address such as 0.0.0.0, \
-             or deploy with --accept bypassed-route"
+            "port {mapping} of service {service} is published only on {LOOPBACK}, because it \
+             would bypass the access rules of {route}; to open it, give it a host address such as \
+             0.0.0.0, or accept that when you deploy (--accept bypassed-route)"
         ));
     }
     warnings

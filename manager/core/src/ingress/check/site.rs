@@ -82,7 +82,7 @@ impl Check<'_> {
         };
         let message = format!("issued by {}, valid for {left}", certificate.issuer);
         let is_internal = certificate.tls() == RouteTls::Internal;
-        let advice = "Clients must trust the certificate from `ctl ingress ca`.";
+        let advice = "Clients must trust the certificate of the internal CA (`ctl ingress ca`).";
         add(Outcome::Ok, &message, Advice::from(if is_internal { advice } else { "" }));
 
         if let Some(failing) = failing {

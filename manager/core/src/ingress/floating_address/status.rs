@@ -95,12 +95,15 @@ fn error(store: &Store, address: &FloatingAddress, holder: Option<&Node>) -> Opt
         return None;
     }
     let Some(node) = candidates(store, address).min_by_key(|node| node.spec.name.clone()) else {
-        return Some("no edge node is ready and up to date; see \"ctl node ls\"".to_owned());
+        return Some(
+            "no edge node is ready and up to date; check the nodes (\"ctl node ls\")".to_owned(),
+        );
     };
     let hint = match webhook(store) {
         Some(_) => "",
         None => {
-            "; it must be a free address on the subnet of an edge node, or be routed with --address-webhook"
+            "; it must be a free address on the subnet of an edge node, or be routed by a webhook \
+             (--address-webhook)"
         }
     };
     Some(format!(

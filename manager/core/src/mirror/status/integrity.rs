@@ -13,9 +13,9 @@ pub(super) fn disk_problem(pair: &Pair<'_>) -> Option<String> {
     let (name, primary) = (&pair.volume.name, &pair.volume.node_name);
     if pair.mirror.primary_unreadable {
         Some(format!(
-            "the disk of the primary {primary} failed during a resync, which is not retried; copy \
-             the files to another node with \"ctl volume move {name} --to NODE\", or try again \
-             with \"ctl volume verify {name}\""
+            "the disk of the primary {primary} failed during a resync, which is not retried; move \
+             the volume to another node (\"ctl volume move {name} --to NODE\"), or verify it to \
+             try again (\"ctl volume verify {name}\")"
         ))
     } else if pair.primary.seems(|report| report.primary && !report.is_attached()) {
         Some(format!("the disk of {primary} has failed"))

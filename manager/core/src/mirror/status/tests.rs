@@ -53,11 +53,14 @@ fn failing_disk_degrades_even_a_volume_that_was_never_protected() {
             fixture.mirror().primary_unreadable = true;
             fixture.mirror().standby.as_mut().unwrap().failures = 1;
         }),
-        ("move data --to NODE\", or try again with \"ctl volume verify data\"", |fixture| {
-            fixture.disconnect(Standalone);
-            fixture.mirror().primary_unreadable = true;
-            fixture.mirror().standby = None;
-        }),
+        (
+            "move data --to NODE\"), or verify it to try again (\"ctl volume verify data\")",
+            |fixture| {
+                fixture.disconnect(Standalone);
+                fixture.mirror().primary_unreadable = true;
+                fixture.mirror().standby = None;
+            },
+        ),
     ];
     assert_all(Protection::Degraded, cases);
 }

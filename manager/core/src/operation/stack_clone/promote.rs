@@ -65,7 +65,7 @@ fn notes(store: &Store, name: &str, origin: &CloneOrigin) -> Vec<String> {
     )];
     if backup_policy::cluster_policy(store).is_none() {
         notes.push(
-            "the cluster has no backup policy; set one with \"ctl backup policy set\"".to_owned(),
+            "the cluster has no backup policy; set one (\"ctl backup policy set\")".to_owned(),
         );
     }
     if !origin.volumes.is_empty() {

@@ -36,13 +36,13 @@ pub(crate) fn cancel(
 
     let name = &stack.spec.name;
     let deploy = if rollout.is_git_sync() {
-        format!("push a commit or run \"ctl stack sync {name}\"")
+        format!("push a commit or sync again (\"ctl stack sync {name}\")")
     } else {
-        "run \"ctl stack deploy\" again".to_owned()
+        "deploy again (\"ctl stack deploy\")".to_owned()
     };
     notes.push(format!("stack {name} keeps revision {}; to continue, {deploy}", stack.revision));
     if rollout.previous_revision != 0 && rollout.state() == StackRolloutState::InProgress {
-        notes.push(format!("to undo the changes, run \"ctl stack rollback {name}\""));
+        notes.push(format!("to undo the changes, roll back (\"ctl stack rollback {name}\")"));
     }
     notes
 }
@@ -97,8 +97,8 @@ pub(crate) fn pause_update(
 
     let name = &service.spec.name;
     vec![format!(
-        "the update of service {name} is paused; run \"ctl service update {name}\" to resume or \
-         \"ctl service rollback {name}\" to roll back"
+        "the update of service {name} is paused; run \"ctl service update {name}\" to resume, or \
+         roll it back (\"ctl service rollback {name}\")"
     )]
 }
 
@@ -167,6 +167,7 @@ fn stop_migration(
         false => "does not start",
     };
     format!(
-        "migration {name} {outcome}; to run it, deploy or run \"ctl service update --force {name}\""
+        "migration {name} {outcome}; deploy again, or run it now (\"ctl service update --force \
+         {name}\")"
     )
 }

@@ -559,10 +559,13 @@ fn failed_job_hint(
     let is_rollback = rollout.restored_revision != 0;
     let can_roll_back = rollout.previous_revision != 0;
     if is_rollback {
-        Some(format!("to roll back without running {job}, repeat the command with --skip-jobs"))
+        Some(format!(
+            "to roll back without running {job}, choose not to run jobs again (--skip-jobs)"
+        ))
     } else if can_roll_back {
         Some(format!(
-            "fix {job} and deploy again, or run \"ctl stack rollback {name} --skip-jobs\""
+            "fix {job} and deploy again, or roll back without running jobs again (\"ctl stack \
+             rollback {name} --skip-jobs\")"
         ))
     } else {
         None

@@ -11,13 +11,13 @@ use crate::{allocator, ingress};
 #[derive(Debug, thiserror::Error)]
 pub(in crate::orchestrator) enum RollbackBlocked {
     #[error(
-        "that {lost}; to roll back anyway, run \"ctl service rollback {service} --accept \
-         public-route\""
+        "that {lost}; to accept that, roll back by hand (\"ctl service rollback {service} \
+         --accept public-route\")"
     )]
     PublicRoute { service: String, lost: String },
     #[error(
-        "that {risk}; to roll back anyway, run \"ctl service rollback {service} --accept \
-         newer-schema\""
+        "that {risk}; to accept that, roll back by hand (\"ctl service rollback {service} \
+         --accept newer-schema\")"
     )]
     NewerSchema { service: String, risk: String },
     #[error("there is no earlier revision")]

@@ -154,7 +154,7 @@ fn lost_database_gets_the_whole_log_unless_a_snapshot_is_newer() {
         (|archive| archive.snapshots.push(snapshot("newer", 90, "")), "no log"),
         (|archive| archive.snapshots.push(snapshot("newer", 90, "b")), "no log"),
         (|archive| _ = archive.parts.remove(3), "is missing from its repository"),
-        (|archive| _ = archive.parts.pop(), "with --at (at most 01:00Z)"),
+        (|archive| _ = archive.parts.pop(), "up to 01:00Z (--at)"),
         (
             |archive| {
                 let history = "after a reset".to_owned();

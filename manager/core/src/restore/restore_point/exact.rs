@@ -157,8 +157,8 @@ impl RestorePoint {
             self.volumes.extract_if(.., stays).map(|point| point.volume).collect();
         self.warnings.extend(kept.iter().filter(|volume| volume.holds_data()).map(|volume| {
             format!(
-                "{volume} keeps its present data, because no log is replayed for it; to restore a \
-                 snapshot, use \"ctl volume restore\""
+                "{volume} keeps its present data, because no log is replayed for it; for a \
+                 snapshot, restore the volume itself (\"ctl volume restore\")"
             )
         }));
 

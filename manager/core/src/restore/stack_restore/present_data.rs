@@ -84,7 +84,8 @@ pub(super) fn alternative(store: &Store, point: &RestorePoint) -> Option<String>
     can_keep.then(|| {
         format!(
             "the volumes of the removed stack still exist, and this replaces their data with the \
-             backup; to start on the present data, use \"ctl stack restore --keep-data {name}\""
+             backup; you can keep the present data instead (\"ctl stack restore --keep-data \
+             {name}\")"
         )
     })
 }

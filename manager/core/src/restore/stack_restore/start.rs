@@ -408,8 +408,8 @@ fn may_replace(
     let volume = &fill.volume;
     if is_system_path(&volume.name) {
         warnings.push(format!(
-            "{volume} belongs to the operating system and is not replaced; get its files with \
-             \"ctl volume restore --as\""
+            "{volume} belongs to the operating system and is not replaced; get its files by \
+             restoring it under another name (\"ctl volume restore --as\")"
         ));
         return Ok(false);
     }
@@ -442,7 +442,7 @@ fn may_replace(
         }
         false => format!(
             "{volume} is not restored, because service {service} outside the stack writes to it; \
-             use \"ctl volume restore\""
+             restore the volume itself (\"ctl volume restore\")"
         ),
     });
     Ok(is_owned)
@@ -479,8 +479,9 @@ fn host_path_warning(volumes: &[RestoredVolume]) -> Option<String> {
     let paths: Vec<_> = paths.map(|path| format!("{} on {}", path.name, path.node)).collect();
     (!paths.is_empty()).then(|| {
         format!(
-            "this replaces all files in {}, including later edits; \"ctl volume ls\" on that node then \
-             lists the old files as path-*.stale-N, and \"ctl volume inspect\" locates them",
+            "this replaces all files in {}, including later edits; that node then lists the old \
+             files among its volumes as path-*.stale-N (\"ctl volume ls\" there, and \"ctl volume \
+             inspect\" locates them)",
             paths.join(", ")
         )
     })

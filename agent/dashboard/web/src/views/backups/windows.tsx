@@ -1,12 +1,11 @@
 // Shows the restore windows of continuous backups, and lets the user choose a time in them.
 
 import type { Timestamp } from "@bufbuild/protobuf/wkt";
-import { ConnectError } from "@connectrpc/connect";
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
-import { errorInfo, errorMessage } from "@/api/errors";
 import { type Query, useDebounced, useQuery } from "@/api/hooks";
+import { afterFirst } from "@/api/reload";
 import { type RestoreWindow, RestoreWindowState } from "@/generated";
 import { capitalize, sentenceCase } from "@/model/format";
 import {
@@ -24,7 +23,6 @@ import { Loading, Notice } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Message } from "@/ui/text";
 
-const POLL_INTERVAL_MS = 15_000;
 /** Time without typing after which a time is planned. A plan makes a node upload its log. */
 const PLAN_DELAY_MS = 500;
 
@@ -39,8 +37,8 @@ const TONES: Partial<Record<RestoreWindowState, Tone>> = {
 export function useRestoreWindows(): RestoreWindow[] {
   const { data } = useQuery((options) => api.alerts.getClusterStatus({}, options), [], {
     live: true,
-    // A window grows, and falls behind, without a commit.
-    intervalMs: ({ restoreWindows }) => (restoreWindows[0] ? POLL_INTERVAL_MS : undefined),
+    // A window falls behind, and its oldest part expires, without a commit.
+    intervalMs: ({ restoreWindows }) => afterFirst(restoreWindows.map(({ validFor }) => validFor)),
   });
   return data?.restoreWindows ?? [];
 }
@@ -168,28 +166,26 @@ export function usePlan<T>(
 ): Query<T | undefined> {
   const key = keys.join("\n");
   const isSettled = useDebounced(key, PLAN_DELAY_MS) === key;
-  const { data, error } = useQuery(
-    async (options) => (isSettled ? load(options).catch(withoutNote) : undefined),
+  const { data, error, remedies } = useQuery(
+    async (options) => (isSettled ? load(options) : undefined),
     [key, String(isSettled)],
   );
-  return error ? { error } : { data };
-}
-
-/** Repeats a refusal without the passage that applies only to `ctl`. */
-function withoutNote(error: unknown): never {
-  const note = errorInfo(error).remedies?.[0]?.commandNote;
-  if (!note) throw error;
-  throw new ConnectError(errorMessage(error).replace(note, ""), ConnectError.from(error).code);
+  return error ? { error, remedies } : { data };
 }
 
 /** Renders a plan, or the leader's refusal. */
 export function Planned<T>({
-  plan: { data, error },
+  plan: { data, error, remedies },
   children,
 }: {
   plan: Query<T | undefined>;
   children: (data: T) => ComponentChildren;
 }) {
-  if (error) return <Notice tone="bad">{localizeTimes(error)}</Notice>;
+  if (error)
+    return (
+      <Notice tone="bad" remedies={remedies}>
+        {localizeTimes(error)}
+      </Notice>
+    );
   return data ? children(data) : <Loading />;
 }

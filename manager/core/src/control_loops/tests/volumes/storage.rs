@@ -125,12 +125,11 @@ fn advice_after_a_lost_node_begins_with_the_backup() {
         node.status.changed_at = after(73);
     });
     leader.assert_db_waits("bring the node back, or restore the backup of");
-    for (age, command) in
-        [("3 hours", "restore data --force"), ("3 days", "adopt data --node node-1")]
-    {
-        leader.assert_db_waits(&format!(
-            "({age} old when the node went down) with \"ctl volume {command}\""
-        ));
+    for (age, command) in [
+        ("3 hours", r#"("ctl volume restore data --force")"#),
+        ("3 days", r#"with "ctl volume adopt data --node node-1""#),
+    ] {
+        leader.assert_db_waits(&format!("({age} old when the node went down) {command}"));
     }
     alerts_after(&mut leader, 90);
     let mut alerts = leader.cluster.store.alerts();

@@ -162,7 +162,7 @@ fn service_waits_for_data_that_only_the_original_had_until_it_is_reset() {
         site.remove_with(&name);
         let warnings = site.start(&point).unwrap().warnings.concat();
         site.settle();
-        let command = format!("start empty with \"ctl volume reset {name}\"");
+        let command = format!("start empty (\"ctl volume reset {name}\")");
         assert!(warnings.contains("app_db will wait"), "{kind}: {warnings}");
         assert!(site.missing_data().contains(&command), "{kind}: {}", site.missing_data());
         let task = site.task("app_db");
