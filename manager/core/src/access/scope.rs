@@ -3,7 +3,8 @@
 //! The manager that receives a call [checks its request](StackScope::authorize_request) and
 //! [filters its responses](StackScope::filter_response), so other nodes need not know the limit. A
 //! method without a rule is denied. Listings that are paged, truncated or counted are filtered by
-//! their handlers instead, because a page token or a count would reveal the other objects.
+//! their handlers instead, because a page token or a count would reveal the other objects. So is
+//! a watch, which must remove an object that leaves the scope.
 
 mod request;
 mod response;
@@ -12,7 +13,7 @@ use shoal_proto::v1::{Access, HistoryEntry};
 use shoal_proto::{StackId, TaskId};
 
 use super::{OWNER_LABEL, grant};
-use crate::store::{Payload, Store, Volume};
+use crate::store::{Object, Payload, Store, Volume};
 
 /// The stacks that a user may see. Objects outside any stack are visible only without a limit.
 #[derive(Clone, Copy)]
@@ -66,6 +67,26 @@ impl<'a> StackScope<'a> {
         match volume.users.is_empty() {
             true => self.has_name(&volume.name),
             false => volume.users.iter().all(|user| self.has_service(&user.service)),
+        }
+    }
+
+    /// Returns whether a watch delivers `object`.
+    #[must_use]
+    pub fn has_watched(&self, object: &Object) -> bool {
+        match object {
+            Object::Node(_) => true,
+            Object::Stack(stack) => self.has_stack(&stack.spec.name),
+            Object::Network(network) => self.has_stack_id(network.stack),
+            Object::Payload(payload) => self.has_payload(payload),
+            Object::Service(service) => self.has_stack_id(service.stack),
+            Object::Volume(volume) => self.has_volume(volume),
+            Object::Task(task) => {
+                let service = self.store.service(task.service);
+                service.is_some_and(|service| self.has_stack_id(service.stack))
+            }
+            Object::GitSource(source) => self.has_stack(&source.status.stack),
+            Object::Alert(alert) => self.has_stack(&alert.subject.stack),
+            _ => false,
         }
     }
 
