@@ -4,6 +4,7 @@
 //! each batch from the latest state when the client is ready for it.
 
 mod feed;
+mod reads;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::vec;
 
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
+use shoal_core::access::StackScope;
 use shoal_core::store::Store;
 use shoal_core::watch::{Filter, Subject};
 use shoal_proto::StatusExt;
@@ -44,7 +46,13 @@ impl Api {
         let request = request.into_inner();
         let raft = self.shared.raft.clone();
         let store = raft.store();
-        let filter = Filter::parse(&store, &request).map_err(not_found)?;
+        let mut filter = Filter::parse(&store, &request).map_err(not_found)?;
+        let access = self.user.as_ref().map(|user| user.access.clone());
+        if let Some(access) = access.filter(|access| access.is_limited_viewer()) {
+            filter.limit_to(move |store, object| {
+                StackScope::new(store, Some(&access)).has_watched(object)
+            });
+        }
         let access_digest = access_digest(self.user.as_ref());
         let index = resume_index(&token_scope(&store, &access_digest), &request.resume_token)?;
         let reports_all_commits = is_unfiltered(&request);
@@ -63,6 +71,7 @@ impl Api {
             frame: None,
             must_reset: false,
             pending: Vec::new().into_iter(),
+            unaffected_methods: Vec::new(),
         };
 
         Ok(Box::pin(async_stream::try_stream! {
@@ -108,6 +117,8 @@ struct Watcher {
     frame: Option<u64>,
     must_reset: bool,
     pending: vec::IntoIter<Subject>,
+    /// The methods that the changes on the way to `index` do not affect.
+    unaffected_methods: Vec<String>,
 }
 
 impl Watcher {
@@ -118,6 +129,14 @@ impl Watcher {
         let changed = if is_recreated { None } else { self.changes_until(&frame) };
         self.must_reset = changed.is_none();
         self.pending = changed.unwrap_or_else(|| self.filter.snapshot(&frame.store)).into_iter();
+
+        let earlier = self.frame.filter(|&number| number < frame.number);
+        self.unaffected_methods = match earlier {
+            Some(number) if is_unfiltered(&self.request) => {
+                reads::unaffected_methods(&frame.kinds_changed_since(number))
+            }
+            _ => Vec::new(),
+        };
         self.index = Some(frame.store.version());
         self.frame = Some(frame.number);
     }
@@ -169,6 +188,7 @@ impl Watcher {
         {
             response.synced = true;
             response.index = index;
+            response.unaffected_methods = std::mem::take(&mut self.unaffected_methods);
             let scope = token_scope(&frame.store, &self.access_digest);
             response.resume_token = format!("{scope}.{index}");
         }
@@ -183,7 +203,7 @@ fn is_unfiltered(request: &WatchRequest) -> bool {
     request.kinds.is_empty() && names.iter().all(|name| name.is_empty())
 }
 
-/// Identifies the permissions by which the gate filters and redacts the responses.
+/// Identifies the permissions by which the responses are filtered and redacted.
 fn access_digest(user: Option<&User>) -> String {
     let access = user.map(|user| user.access.encode_to_vec()).unwrap_or_default();
     hex::encode(&Sha256::digest(access)[..ACCESS_DIGEST_BYTES])

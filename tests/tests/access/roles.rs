@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use shoal_fuzz::{Schema, probe};
-use shoal_proto::v1::{ErrorReason, WatchHistoryRequest, WatchRequest};
+use shoal_proto::v1::watch_event::Object;
+use shoal_proto::v1::{ErrorReason, WatchHistoryRequest, WatchRequest, WatchResponse};
 use shoal_proto::{FILE_DESCRIPTOR_SET, StatusExt as _};
 use shoal_tests::api_client::Mirror;
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
@@ -118,6 +119,19 @@ fn check_watch_follows_access(agent: &Agent) {
                 mirror.resume(&client).await;
                 assert!(mirror.sync().await.unwrap()[0].reset, "after {change:?}");
             }
+
+            // The limited viewer learns of a commit outside its stacks, but not of the object.
+            agent.must(&["config", "create", "foreign", &agent.file("foreign", "1")]);
+            let has = |response: &WatchResponse, method: &str| {
+                response.unaffected_methods.iter().any(|name| name == method)
+            };
+            loop {
+                let response = mirror.sync().await.unwrap().pop().unwrap();
+                if has(&response, "ListNotifiers") && !has(&response, "ListPayloads") {
+                    break;
+                }
+            }
+            assert!(mirror.objects.values().all(|object| !matches!(object, Object::Config(_))));
         };
         tokio::time::timeout(TIMEOUT, follow).await.unwrap();
     });

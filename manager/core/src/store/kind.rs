@@ -139,6 +139,13 @@ macro_rules! kinds {
                 }
             }
 
+            /// Returns the kinds whose tables are no longer shared with `earlier`.
+            pub(super) fn changed_since(&self, earlier: &Self) -> Vec<v1::ObjectKind> {
+                let tables = [$((v1::ObjectKind::$kind, self.$table.ptr_eq(&earlier.$table)),)*];
+                let changed = tables.into_iter().filter(|(_, is_shared)| !is_shared);
+                changed.map(|(kind, _)| kind).collect()
+            }
+
             /// Returns all objects in the order of the kinds table below.
             pub(super) fn all(&self) -> impl Iterator<Item = Object> + '_ {
                 let none = std::iter::empty();

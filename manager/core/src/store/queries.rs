@@ -19,6 +19,12 @@ impl Store {
         self.version
     }
 
+    /// Returns the kinds of the objects that may differ from `earlier`. Compares no objects.
+    #[must_use]
+    pub fn changed_kinds(&self, earlier: &Self) -> Vec<ObjectKind> {
+        self.tables.changed_since(&earlier.tables)
+    }
+
     /// Returns the node with the given ID.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {

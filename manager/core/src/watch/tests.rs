@@ -1,16 +1,20 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::AlertId;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    AlertCondition, AlertSeverity, AlertSubject, GlobalMode, NodeState, PayloadReference,
-    PayloadSpec, Resources, ServiceMode, TaskState, TaskStatus, WatchRequest,
+    Access, AlertCondition, AlertSeverity, AlertSubject, ClusterVolume, GlobalMode, NodeState,
+    ObjectKind, PayloadReference, PayloadSpec, Resources, ServiceMode, TaskState, TaskStatus,
+    UserRole, VolumeUser, WatchRequest,
 };
+use shoal_proto::{AlertId, VolumeId};
 
 use super::*;
+use crate::access::StackScope;
 use crate::secrets_configs::{self, PayloadUpdate};
-use crate::store::{Alert, Change, Changes, Event, Meta};
-use crate::testing::{Cluster, GIB, node, placed, service, spec_of, stack, task, task_spec_of};
+use crate::store::{Alert, Change, Changes, Event, Meta, Network, Service, Volume};
+use crate::testing::{
+    Cluster, GIB, network, node, placed, service, spec_of, stack, task, task_spec_of,
+};
 
 /// A cluster with all of its past states.
 struct Timeline {
@@ -121,24 +125,79 @@ fn listing(filter: &Filter, store: &Store) -> BTreeMap<Subject, WatchEvent> {
     filter.snapshot(store).into_iter().map(event).collect()
 }
 
+fn assert_resuming_converges(timeline: &Timeline, filter: &Filter) {
+    for (position, old) in timeline.states.iter().enumerate() {
+        for new in &timeline.states[position..] {
+            let (mut client, expected) = (listing(filter, old), listing(filter, new));
+            for subject in timeline.changed(old, new) {
+                if filter.may_have_matched(new, subject) {
+                    client.remove(&subject);
+                    client.extend(expected.get(&subject).map(|event| (subject, event.clone())));
+                }
+            }
+            assert_eq!(client, expected, "from {} to {}", old.version(), new.version());
+        }
+    }
+}
+
 #[test]
 fn resuming_between_any_two_states_converges_to_the_listing() {
     let timeline = life_cycle();
     for (stack, node) in [("", ""), ("shop", ""), ("", "node-1")] {
         let request = WatchRequest { stack: stack.into(), node: node.into(), ..Default::default() };
         let filter = Filter::parse(&timeline.cluster.store, &request).unwrap();
-        for (position, old) in timeline.states.iter().enumerate() {
-            for new in &timeline.states[position..] {
-                let (mut client, expected) = (listing(&filter, old), listing(&filter, new));
-                for subject in timeline.changed(old, new) {
-                    if filter.may_have_matched(new, subject) {
-                        client.remove(&subject);
-                        client.extend(expected.get(&subject).map(|event| (subject, event.clone())));
-                    }
-                }
-                assert_eq!(client, expected, "from {} to {}", old.version(), new.version());
-            }
-        }
+        assert_resuming_converges(&timeline, &filter);
+    }
+}
+
+#[test]
+fn limited_viewer_loses_each_object_that_leaves_the_scope() {
+    let mut timeline = Timeline::new();
+    let (own, other) = (stack(1, "my_shop"), stack(2, "blog"));
+    let network_of = |stack| Network { stack, ..network(1, "shared", "10.1.0.0/24") };
+    let volume_of = |services: &[&str]| {
+        let user = |name: &&str| VolumeUser { service: (*name).into(), ..Default::default() };
+        let (id, name) = (VolumeId::from_bits(1).to_string(), "data".to_owned());
+        let users = services.iter().map(user).collect();
+        Volume::try_from(ClusterVolume { id, name, users, ..Default::default() }).unwrap()
+    };
+    let db = Service { stack: Some(own.id), ..service(1, "my_shop_db", 1) };
+    timeline.put(own.clone());
+    timeline.put(other.clone());
+    timeline.put(db.clone());
+    timeline.put(Service { stack: Some(other.id), ..service(2, "blog_db", 1) });
+    timeline.put(task(1, &db, 1));
+    timeline.delete(Key::Task(task(1, &db, 1).id));
+    timeline.put(network_of(Some(own.id)));
+    timeline.put(volume_of(&["my_shop_db"]));
+    timeline.put(volume_of(&["my_shop_db", "blog_db"]));
+    timeline.put(network_of(Some(other.id)));
+    timeline.put(volume_of(&["my_shop_db"]));
+    // By its name alone, the service could have belonged to a stack "my".
+    timeline.delete(Key::Service(db.id));
+
+    let stacks = vec![own.spec.name.clone()];
+    let access = Access { role: UserRole::Viewer.into(), stacks, ..Access::default() };
+    let mut filter = Filter::default();
+    filter.limit_to(move |store, object| StackScope::new(store, Some(&access)).has_watched(object));
+    let counts = timeline.states.iter().map(|store| filter.snapshot(store).len());
+    assert_eq!(Vec::from_iter(counts), [0, 1, 1, 2, 2, 3, 2, 3, 4, 3, 2, 3, 1]);
+    assert_resuming_converges(&timeline, &filter);
+}
+
+#[test]
+fn commit_changes_only_the_kinds_that_it_writes() {
+    let mut timeline = life_cycle();
+    let old = timeline.cluster.store.clone();
+    timeline.apply(vec![Change::RecordEvent(Box::default())]);
+    assert_eq!(timeline.cluster.store.changed_kinds(&old), []);
+
+    for states in timeline.states.windows(2) {
+        let (old, new) = (&states[0], &states[1]);
+        let keys = old.objects().chain(new.objects()).map(|object| object.key());
+        let changed = keys.filter(|&key| old.object(key) != new.object(key));
+        let kinds = BTreeSet::from_iter(changed.map(|key| ObjectKey::from(key).kind()));
+        assert_eq!(BTreeSet::<ObjectKind>::from_iter(new.changed_kinds(old)), kinds);
     }
 }
 

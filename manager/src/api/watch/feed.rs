@@ -9,7 +9,7 @@ use shoal_core::store::Store;
 use shoal_core::view::RaftGroup;
 use shoal_core::watch::Subject;
 use shoal_lock::Mutex;
-use shoal_proto::v1::WatchEvent;
+use shoal_proto::v1::{ObjectKind, WatchEvent};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
@@ -31,6 +31,8 @@ pub(super) struct Frame {
     pub(super) previous_store: Store,
     /// The subjects that differ from the previous frame, or `None` if they are unknown.
     pub(super) changed: Option<BTreeSet<Subject>>,
+    /// For each kind, the number of the last frame in which one of its objects has changed.
+    last_changes: BTreeMap<ObjectKind, u64>,
     group: RaftGroup,
     /// The events of the changed subjects that are costly to compute.
     computed: BTreeMap<Subject, WatchEvent>,
@@ -52,9 +54,23 @@ impl Frame {
                 differs
             });
         }
+
         let number = self.number + 1;
+        let mut last_changes = self.last_changes.clone();
+        // Responses show the leader and the voters as properties of the nodes.
+        let of_group = (group != self.group).then_some(ObjectKind::Node);
+        for kind in store.changed_kinds(&self.store).into_iter().chain(of_group) {
+            last_changes.insert(kind, number);
+        }
+
         let previous_store = self.store.clone();
-        Self { number, store, previous_store, changed, group, computed }
+        Self { number, store, previous_store, changed, last_changes, group, computed }
+    }
+
+    /// Returns the kinds of the objects that have changed since the frame with `number`.
+    pub(super) fn kinds_changed_since(&self, number: u64) -> Vec<ObjectKind> {
+        let changed = self.last_changes.iter().filter(|(_, last)| **last > number);
+        changed.map(|(kind, _)| *kind).collect()
     }
 
     pub(super) fn event(&self, subject: Subject, omit_task_spec: bool) -> WatchEvent {

@@ -24,6 +24,7 @@ import {
   Volumes,
 } from "@/generated";
 import { explainNetworkError } from "./errors";
+import { CALLED_METHODS } from "./reload";
 import { checkSession, sessionKey } from "./session";
 import { takingTurns } from "./turns";
 
@@ -46,10 +47,15 @@ const explainFailure: Interceptor = (next) => (request) =>
     throw explainNetworkError(error, !READ_METHODS.test(request.method.name));
   });
 
+const recordMethod: Interceptor = (next) => (request) => {
+  request.contextValues.get(CALLED_METHODS)?.add(request.method.name);
+  return next(request);
+};
+
 const transport = takingTurns(
   createGrpcWebTransport({
     baseUrl: "/api",
-    interceptors: [authenticate, explainFailure],
+    interceptors: [recordMethod, authenticate, explainFailure],
     defaultTimeoutMs: CALL_TIMEOUT_MS,
   }),
 );

@@ -12,7 +12,7 @@ export const user = signal<WhoAmIResponse>();
 
 /**
  * Counts how often this tab has lost access: by a change of permissions, or by the end of its login.
- * The shell then starts anew. State outside of components must reset itself with `onAccessLost`.
+ * All components are then mounted again. Other state must reset itself with `onAccessLost`.
  */
 export const accessLosses = signal(0);
 

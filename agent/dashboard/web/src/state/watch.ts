@@ -5,7 +5,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { batch, signal } from "@preact/signals";
 import { api } from "@/api/client";
 import { errorMessage, withRetries } from "@/api/errors";
-import { clusterChanges } from "@/api/reload";
+import { reportChange } from "@/api/reload";
 import { openStream } from "@/api/stream";
 import { Control, type WatchResponse } from "@/generated";
 import { applyEvent, cluster } from "./cluster";
@@ -31,7 +31,10 @@ export function watchCluster(abort: AbortSignal) {
   let resumeToken = "";
   let synced = false;
   let index: bigint | undefined;
-  let publishedIndex: bigint | undefined;
+  /** Whether the batches since the last synced response have had events. */
+  let hasEvents = false;
+  /** The methods that no unpublished change affects. Undefined without such changes. */
+  let unaffected: string[] | undefined;
   /** Resolves once `user` has the permissions of the open call. */
   let identified: Promise<void> | undefined;
   let identityRequests = 0;
@@ -51,8 +54,9 @@ export function watchCluster(abort: AbortSignal) {
       for (const collection of collections) collection.publish();
       const { loaded, lost } = connection.peek();
       if (!loaded || lost) connection.value = { loaded: true };
-      if (lost || index !== publishedIndex) clusterChanges.value++;
-      publishedIndex = index;
+      if (lost) unaffected = [];
+      if (unaffected) reportChange(unaffected);
+      unaffected = undefined;
     });
 
   const onMessage = async (response: WatchResponse) => {
@@ -63,8 +67,16 @@ export function watchCluster(abort: AbortSignal) {
       for (const collection of collections) collection.clear();
     }
     response.events.forEach(applyEvent);
+    hasEvents ||= response.events.length > 0;
     synced = response.synced;
     if (!synced) return identified;
+
+    // A new leader causes events without a commit.
+    if (hasEvents || response.index !== index) {
+      const methods = response.unaffectedMethods;
+      unaffected = unaffected?.filter((method) => methods.includes(method)) ?? methods;
+    }
+    hasEvents = false;
     resumeToken = response.resumeToken;
     index = response.index;
     lastContact = new Date();
