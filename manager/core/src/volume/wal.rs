@@ -73,6 +73,16 @@ impl<'a> Window<'a> {
         intervals(oldest.map(|(chain, base)| time_of(base.created_at)..=time_of(chain.saved_until)))
     }
 
+    /// Returns the times at which a base or the end of a chain leaves the window.
+    pub(crate) fn expiries(self, now: SystemTime) -> Vec<SystemTime> {
+        let mut times = Vec::new();
+        for chain in &self.status.chains {
+            times.push(chain.saved_until);
+            times.extend(self.bases(chain, now).iter().map(|base| base.created_at));
+        }
+        times.into_iter().map(|time| time_of(time) + WINDOW).collect()
+    }
+
     /// Returns the recorded IDs of the bases that retention must keep: the first of each day. The log
     /// before a base can only expire if that base still exists a week later.
     pub(crate) fn kept_bases(self, now: SystemTime) -> BTreeSet<String> {

@@ -200,8 +200,20 @@ fn window_opens_with_the_first_base_and_is_behind_without_reports() {
     );
     assert!(!site.end_runs());
 
-    site.cluster.now += 6 * MINUTE;
+    // A client that reloads after `valid_for` sees each change that the clock causes.
+    let valid_for = |window: &RestoreWindow| {
+        shoal_proto::api::time::std_duration(window.valid_for.as_ref().unwrap())
+    };
+    site.cluster.now += valid_for(&window);
+    assert_eq!(site.window().state(), State::Current);
+    site.cluster.now += MINUTE;
     assert_eq!((site.window().state(), site.window().intervals), (State::Behind, window.intervals));
+
+    while site.window().valid_for.is_some() {
+        assert_eq!(site.window().intervals.len(), 1);
+        site.cluster.now += valid_for(&site.window()) + MINUTE / 60;
+    }
+    assert_eq!(site.window().intervals, []);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::iter::once;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::Timestamp;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{RemedyKind, RestoreWindow, RestoreWindowState as State, WalStatus};
 
 use super::{Inactive, active_policy, declaring_stack};
@@ -54,7 +54,21 @@ pub(crate) fn verdict(store: &Store, volume: &Volume, now: SystemTime) -> Option
         state: state.into(),
         detail,
         intervals: window.map(|window| window.intervals(now)).unwrap_or_default(),
+        valid_for: valid_for(store, volume, now).map(proto_duration),
     })
+}
+
+/// Returns the time until the clock alone can change the volume's [`verdict`].
+fn valid_for(store: &Store, volume: &Volume, now: SystemTime) -> Option<Duration> {
+    let mut times = Window::of(store, volume)?.expiries(now);
+    times.extend(volume.backup.wal.as_ref().map(upload_deadline));
+    times.into_iter().filter_map(|time| time.duration_since(now).ok()).min()
+}
+
+/// Returns the time after which the backup is behind, unless more of the log is saved.
+fn upload_deadline(status: &WalStatus) -> SystemTime {
+    let saved_until = status.chains.last().and_then(|chain| chain.saved_until);
+    time_of(saved_until).max(time_of(status.enabled_at)) + MAX_LAG
 }
 
 /// Judges a backup that the volume's node is to run.
@@ -72,9 +86,7 @@ fn judge(
         return (State::Unsupported, status.problem.clone());
     }
 
-    let is_late = |time: Option<Timestamp>| time_of(time) + MAX_LAG < now;
-    let saved_until = status.chains.last().and_then(|chain| chain.saved_until);
-    if is_late(saved_until) && is_late(status.enabled_at) {
+    if upload_deadline(status) < now {
         return (State::Behind, problem_or(&format!("{} saves no log", volume.node_name)));
     }
     let Some(chain) = window.current_chain(volume) else {
