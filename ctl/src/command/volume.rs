@@ -220,7 +220,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
-    let request = ListVolumesRequest { sizes: false, node: args.node.clone().unwrap_or_default() };
+    let request =
+        ListVolumesRequest { node: args.node.clone().unwrap_or_default(), ..Default::default() };
     let mut volumes = client.volumes.list_volumes(request).await?.into_inner().volumes;
     volumes.retain(matcher(&args.filter)?);
     volumes.sort_by_cached_key(|volume| natural_key(&volume.name));

@@ -2,6 +2,7 @@
 
 import { appendFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Request } from "playwright-core";
 import { createToken, ctl, deploy } from "./cluster.ts";
 import { Dashboard, launchBrowser } from "./dashboard.ts";
 import { SAMPLE_CALLS, trackLoading } from "./view_text.ts";
@@ -14,6 +15,8 @@ const VIEW_SERVICES = 200;
 const VIEW_REPLICAS = 5;
 /** Longer than the intervals at which the open views poll samples. */
 const IDLE_MS = 60_000;
+/** The protobuf tag of `ListVolumesRequest.node_timeout`. */
+const NODE_TIMEOUT_TAG = (3 << 3) | 2;
 const VIEWS = [
   ...["/", "/alerts", "/events", "/stacks", "/stacks/s0", "/stacks/s0/revisions", "/deploy/s0"],
   ...["/services", "/services/s0_web0", "/services/s0_web0/settings", "/nodes", "/nodes/node-0"],
@@ -96,11 +99,20 @@ async function deployTasks(ui: Dashboard, tasks: number, replicas: number) {
   await showsRunning(ui, tasks);
 }
 
+/**
+ * Returns whether a call adds the sizes or the late nodes to a list of volumes that is already shown.
+ * No simulated worker ever responds.
+ */
+function awaitsEveryNode(request: Request): boolean {
+  const isVolumeList = request.url().endsWith("/ListVolumes");
+  return isVolumeList && !request.postDataBuffer()?.includes(NODE_TIMEOUT_TAG);
+}
+
 /** Loads each view from its URL, and then counts the calls of all views while nothing changes. */
 async function measureViews(ui: Dashboard) {
   await deployTasks(ui, VIEW_SERVICES * VIEW_REPLICAS, VIEW_REPLICAS);
   const { origin } = new URL(ui.page.url());
-  const loaded = trackLoading(ui.page);
+  const loaded = trackLoading(ui.page, awaitsEveryNode);
   const times = new Map<string, number>();
   for (const path of VIEWS) {
     const seconds = await medianSeconds(async () => {
@@ -112,6 +124,10 @@ async function measureViews(ui: Dashboard) {
     times.set(path, seconds);
   }
   report("slowest view with 200 services and 1,000 tasks, s", Math.max(...times.values()), "<= 1");
+
+  // The simulated workers answer no probes. The cluster is idle only once it has raised that alert.
+  await ui.visit("/alerts");
+  await rendered(ui, "main", "cannot exchange container traffic");
 
   const context = ui.page.context();
   for (const path of VIEWS) {

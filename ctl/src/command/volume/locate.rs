@@ -48,7 +48,7 @@ pub(crate) async fn known_names(client: &mut Client) -> BTreeSet<String> {
 
 /// Returns the copies of a volume on all nodes, including the nodes that are down.
 pub(super) async fn copies(client: &mut Client, name: &str) -> Vec<Volume> {
-    let request = ListVolumesRequest { sizes: false, node: ALL_NODES.to_owned() };
+    let request = ListVolumesRequest { node: ALL_NODES.to_owned(), ..Default::default() };
     let listed = client.volumes.list_volumes(request).await;
     let listed = listed.map(tonic::Response::into_inner).unwrap_or_default();
     let (mut volumes, errors) = (listed.volumes, listed.node_errors);

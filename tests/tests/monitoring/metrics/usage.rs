@@ -1,5 +1,6 @@
 //! Usage and listings across nodes, through `ctl` and through the API as a viewer.
 
+use std::process::Command;
 use std::time::Duration;
 
 use shoal_proto::api::time::proto_duration;
@@ -61,7 +62,7 @@ pub(super) fn check_listings(manager: &Agent, token: &str) {
     }
     assert_eq!(list(manager, token, "typo"), Err(Code::NotFound));
     manager.with_api_client(token, async |mut client| {
-        let request = ListVolumesRequest { node: "*".to_owned(), sizes: true };
+        let request = ListVolumesRequest { node: "*".to_owned(), sizes: true, node_timeout: None };
         let volumes = client.volumes.list_volumes(request).await.unwrap().into_inner().volumes;
         assert!(volumes.iter().any(|volume| volume.name == "app_data" && volume.node_name == "m1"));
         let images = client.for_node("w1").images.list_images(ListImagesRequest::default()).await;
@@ -150,11 +151,32 @@ pub(super) fn check_reused_name(manager: &Agent, token: &str) {
     }
 }
 
+/// Checks that a list of volumes waits for a frozen node no longer than it has asked to.
+fn check_node_timeout(manager: &Agent, worker: &Agent, token: &str) {
+    let signal = |name: &str| {
+        let status = Command::new("kill").args([name, &worker.pid().to_string()]).status();
+        assert!(status.unwrap().success());
+    };
+    let node_timeout = Some(proto_duration(Duration::from_millis(100)));
+    let request = ListVolumesRequest { node: "w2".to_owned(), sizes: false, node_timeout };
+
+    let listed = manager.with_api_client(token, async |mut client| {
+        signal("-STOP");
+        let listed = client.volumes.list_volumes(request).await;
+        signal("-CONT");
+        listed.unwrap().into_inner()
+    });
+    let [error] = &listed.node_errors[..] else { panic!("{listed:?}") };
+    assert_eq!(Code::from(error.code), Code::DeadlineExceeded);
+    assert_eq!(error.message, "no response within 100ms");
+}
+
 /// Checks that a stopped node costs only its own share, and returns with its history.
 pub(super) fn check_node_failure(cluster: &mut TestCluster, token: &str) {
     let (manager, worker) = (&cluster.managers[0], &mut cluster.workers[1]);
     let share = ["w2", "", "app_load"];
     let before = expect_history(manager, token, share, 1.0);
+    check_node_timeout(manager, worker, token);
     worker.kill("-TERM");
     until(
         "only w2 is missing",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use prost::Message;
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{self, NodeError};
 use tonic::Status;
 
@@ -75,8 +76,14 @@ impl Call {
         &self,
         request: v1::ListVolumesRequest,
     ) -> Result<v1::ListVolumesResponse, Status> {
-        let selection = self.select(&request.node).await?;
-        self.list(selection, timeout(request.sizes), |_: &Target| request.clone()).await
+        let node_timeout = request.node_timeout.as_ref().map(std_duration);
+        let selection = match self.select(&request.node).await? {
+            // A node that must respond would be awaited without a limit.
+            Selection::One(node) if node_timeout.is_some() => Selection::Several(vec![node]),
+            selection => selection,
+        };
+        let limit = timeout(request.sizes).min(node_timeout.unwrap_or(Duration::MAX));
+        self.list(selection, limit, |_: &Target| request.clone()).await
     }
 
     /// Returns the objects of the selected nodes, ordered by node name.

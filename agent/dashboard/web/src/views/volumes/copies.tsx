@@ -1,10 +1,20 @@
 // The copies of volumes as the nodes report them. Unlike the cluster's records, they have a size.
 
+import { type Duration, durationFromMs } from "@bufbuild/protobuf/wkt";
+import { Code } from "@connectrpc/connect";
 import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { type ClusterVolume, type Volume, VolumePhase } from "@/generated";
+import type { LoadOptions } from "@/api/reload";
+import {
+  type ClusterVolume,
+  type Node,
+  type NodeError,
+  type Volume,
+  VolumePhase,
+} from "@/generated";
 import { formatBytes, shortId } from "@/model/format";
+import { sortedBy } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { replacementOf } from "@/model/volumes";
 import { cluster } from "@/state/cluster";
@@ -15,27 +25,71 @@ import { type Column, Table } from "@/ui/Table";
 import { NodeLink, Time } from "@/ui/text";
 import { DeleteDialog, recordOf } from "./deletion";
 
+/** Time after which the first list leaves out the nodes that have not responded. */
+const FIRST_LIST_TIMEOUT_MS = 150;
+
+const isLate = ({ code }: NodeError) => code === Code.DeadlineExceeded;
+
+/** Joins two lists in an order that does not depend on which nodes were late. */
+function byNode<T extends { nodeName: string }>(first: T[] = [], second: T[] = []): T[] {
+  return sortedBy([...first, ...second], ({ nodeName }) => nodeName);
+}
+
 /** Changes with a volume's copies. The nodes switch to a new copy only after its commit. */
 function versionOf({ copyId, state, staleCopies, operation }: ClusterVolume) {
   return [copyId, state, staleCopies.length, operation?.phase === VolumePhase.COMMITTED];
 }
 
-/** Lists the copies on `nodes`, and then again with their sizes, which can take minutes. */
+/** Changes when a node is lost or returns, and with the volumes that it reports. */
+function nodeVersionOf({ id, status, description }: Node) {
+  const copies = Object.entries(description?.volumes ?? {});
+  return [id, status?.state, copies.map(([name, copy]) => [name, copy.stale, copy.removed]).sort()];
+}
+
+/**
+ * Lists the copies on `nodes`, where `*` stands for all. The nodes that respond at once come first,
+ * then the others, and then the sizes, which can take a minute.
+ */
 export function useCopies(nodes: string[]) {
-  const version = cluster.volumes.list.map(versionOf).join();
-  const load = (sizes: boolean) => async (options: { signal: AbortSignal }) => {
+  const asked = cluster.nodes.list.filter(({ id }) => nodes.includes("*") || nodes.includes(id));
+  const version = [cluster.volumes.list.map(versionOf), asked.map(nodeVersionOf)].join();
+  const load = async (
+    options: LoadOptions,
+    request: { sizes?: boolean; nodeTimeout?: Duration },
+  ) => {
     const results = await Promise.allSettled(
-      nodes.map((node) => api.volumes.listVolumes({ node, sizes }, options)),
+      nodes.map((node) => api.volumes.listVolumes({ node, ...request }, options)),
     );
-    return results.flatMap((result) => (result.status === "fulfilled" ? result.value : []));
+    const responses = results.flatMap((result) =>
+      result.status === "fulfilled" ? result.value : [],
+    );
+    return {
+      volumes: responses.flatMap(({ volumes }) => volumes),
+      nodeErrors: responses.flatMap(({ nodeErrors }) => nodeErrors),
+    };
   };
-  const listed = useQuery(load(false), nodes, { version }).data ?? [];
-  const measured = useQuery(load(true), nodes, { version }).data ?? [];
-  const local = measured.flatMap(({ volumes }) => volumes).filter(isStoredByShoal);
+
+  const nodeTimeout = durationFromMs(FIRST_LIST_TIMEOUT_MS);
+  const first = useQuery((options) => load(options, { nodeTimeout }), nodes, { version }).data;
+  const late = new Set(first?.nodeErrors.filter(isLate).map(({ nodeId }) => nodeId));
+  const second = useQuery(
+    async (options) => (late.size > 0 ? load(options, {}) : undefined),
+    nodes,
+    {
+      version: first,
+    },
+  ).data;
+  const isOfLateNode = ({ nodeId }: { nodeId: string }) => late.has(nodeId);
+
+  const measured = useQuery((options) => load(options, { sizes: true }), nodes, { version }).data;
+  const local = measured?.volumes.filter(isStoredByShoal) ?? [];
   const sizes = new Map(local.map((copy) => [keyOf(copy), Number(copy.size)]));
   return {
-    copies: listed.flatMap(({ volumes }) => volumes),
-    nodeErrors: listed.flatMap(({ nodeErrors }) => nodeErrors),
+    copies: byNode(first?.volumes, second?.volumes.filter(isOfLateNode)),
+    nodeErrors: byNode(
+      first?.nodeErrors.filter((error) => !isLate(error)),
+      second?.nodeErrors.filter(isOfLateNode),
+    ),
     sizeOf: (volume: Located) => sizes.get(keyOf(volume)),
   };
 }
