@@ -2,12 +2,14 @@
 
 import assert from "node:assert/strict";
 import { renameSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
 import { ctl, deploy, setting, withNodeDown, writeFile } from "./cluster.ts";
 import type { startRelay } from "./relay.ts";
 
 export const GUEST = "guest";
 export const BACKUP_DIR = `${setting("TEST_DIR")}/backups`;
 const NODE_STATE_TIMEOUT_MS = 60_000;
+const POLL_INTERVAL_MS = 250;
 
 export type Pick = <T>(...choices: [T, ...T[]]) => T;
 
@@ -41,6 +43,7 @@ async function untilDown(node: string) {
   const deadline = Date.now() + NODE_STATE_TIMEOUT_MS;
   while (!new RegExp(`${node}.*down`, "i").test(await ctl("node", "ls"))) {
     if (Date.now() > deadline) throw new Error(`${node} did not go down`);
+    await sleep(POLL_INTERVAL_MS);
   }
 }
 

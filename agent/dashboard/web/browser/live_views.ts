@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
-import type { Browser } from "playwright-core";
+import type { Browser, Page } from "playwright-core";
 import { BACKUP_DIR, changes, GUEST, picker, project } from "./changes.ts";
 import { createToken, ctl, deploy, disableAcme, setting } from "./cluster.ts";
 import { Dashboard, launchBrowser } from "./dashboard.ts";
@@ -13,6 +13,9 @@ import { trackLoading, viewText } from "./view_text.ts";
 const SEED = Number(process.env.SHOAL_SEED ?? 1);
 const CHANGES = Number(process.env.SHOAL_CHANGES ?? 100);
 const CONVERGENCE_TIMEOUT_MS = 45_000;
+const POLL_INTERVAL_MS = 20;
+/** Chromium draws each window in software. The size changes no text. */
+const VIEWPORT = { width: 200, height: 100 };
 
 const GUEST_PATHS = ["/stacks", "/stacks/shop", "/services/shop_web/settings"];
 const ADMIN_PATHS = [
@@ -21,16 +24,36 @@ const ADMIN_PATHS = [
   ...["/networks", "/secrets", "/configs", "/tokens"],
 ];
 
+/** Loads a page, and waits for its watch. */
+async function load(page: Page, url: string) {
+  await page.goto(url, { waitUntil: "commit" });
+  const isLive = () => document.querySelector("header [data-tone]")?.textContent === "Live";
+  await page.waitForFunction(isLive, undefined, { polling: POLL_INTERVAL_MS });
+}
+
+/** Turns off layout and painting, which no comparison of the DOM needs. Runs in the page. */
+function skipRendering() {
+  const sheet = new CSSStyleSheet();
+  sheet.replaceSync("body { display: none !important }");
+  document.adoptedStyleSheets = [sheet];
+  // Effects wait for a frame, and a tab in the background gets only one per second.
+  window.requestAnimationFrame = (callback) => window.setTimeout(callback, 0, performance.now());
+  window.cancelAnimationFrame = (id) => window.clearTimeout(id);
+}
+
 /** Opens a tab for each of `paths`. Returns a function that compares them with a fresh load. */
 async function openViews(browser: Browser, url: string, token: string, paths: string[]) {
   const fresh = await Dashboard.open(browser, url);
   await fresh.logIn(token);
+  const context = fresh.page.context();
+  await context.addInitScript(skipRendering);
+  await fresh.page.setViewportSize(VIEWPORT);
   const loaded = trackLoading(fresh.page);
   const tabs = new Map<string, Dashboard>();
   for (const path of paths) {
-    const tab = new Dashboard(await fresh.page.context().newPage());
-    await tab.page.goto(url + path);
-    await tab.sees(/^Live$/);
+    const tab = new Dashboard(await context.newPage());
+    await tab.page.setViewportSize(VIEWPORT);
+    await load(tab.page, url + path);
     tabs.set(path, tab);
   }
 
@@ -40,12 +63,11 @@ async function openViews(browser: Browser, url: string, token: string, paths: st
     // The cluster keeps changing, so a view has matched if both tabs have agreed once.
     while (unconfirmed.size > 0) {
       const isLastAttempt = Date.now() > deadline;
-      await fresh.page.goto(`${url}/account`);
-      await fresh.sees(/^Live$/);
+      await load(fresh.page, `${url}/account`);
       for (const [path, tab] of unconfirmed) {
         await fresh.page.evaluate((next) => history.pushState(null, "", next), path);
-        await loaded();
-        const [open, reloaded] = await Promise.all([viewText(tab.page), viewText(fresh.page)]);
+        const reloaded = await loaded();
+        const open = await viewText(tab.page);
         assert.deepEqual([...tab.errors, ...fresh.errors], []);
         if (isLastAttempt) assert.deepEqual(open, reloaded, `${path} differs from a fresh load`);
         if (isDeepStrictEqual(open, reloaded)) unconfirmed.delete(path);
