@@ -44,6 +44,9 @@ export const steps: Steps = {
     await ui.link("Files").click();
     await ui.sees("Symlink to /etc (not followed)");
     await ui.capture("volume-files");
+    await shell("touch later.txt");
+    await ui.button("Refresh").click();
+    await ui.sees("later.txt");
     assert.equal((await download(ui, "Download notes.db"))[1]?.length, 3145728);
     assert.equal((await download(ui, "Download volume"))[0], "notes_data.tar");
     await ui.link("pages/").click();

@@ -1,5 +1,6 @@
-import { DownloadIcon, FolderOpenIcon } from "lucide-preact";
+import { DownloadIcon, FolderOpenIcon, RefreshCwIcon } from "lucide-preact";
 import { Fragment } from "preact";
+import { useState } from "preact/hooks";
 import { Link } from "wouter-preact";
 import { api, onNode } from "@/api/client";
 import { useQuery } from "@/api/hooks";
@@ -90,9 +91,12 @@ export function FilesPage({ name, node }: { name: string; node: string }) {
   );
   const copyId = record?.copyId ?? "";
   const request = { name, copyId, path: decodePath(path), after: decodePath(after) };
+  // No stream reports changes of files.
+  const [refreshes, setRefreshes] = useState(0);
   const query = useQuery(
     (options) => api.volumes.listVolumeDirectory(request, { ...options, ...onNode(node) }),
     [name, node, copyId, path, after],
+    { version: refreshes },
   );
   const download = (file: string) =>
     submitDownload({ node, volume: name, copy: copyId, path: file });
@@ -107,11 +111,16 @@ export function FilesPage({ name, node }: { name: string; node: string }) {
       }
       description={`The copy on ${nameOf(cluster.nodes.get(node))}. Files that change during a download may be inconsistent.`}
       actions={
-        query.data && (
-          <Button icon={DownloadIcon} onClick={() => download("")}>
-            Download volume
+        <>
+          <Button icon={RefreshCwIcon} onClick={() => setRefreshes(refreshes + 1)}>
+            Refresh
           </Button>
-        )
+          {query.data && (
+            <Button icon={DownloadIcon} onClick={() => download("")}>
+              Download volume
+            </Button>
+          )}
+        </>
       }
     >
       <Card>
