@@ -15,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use oci_spec::runtime::{LinuxCpu, LinuxResources};
 use procfs_core::FromRead;
 use procfs_core::process::Io;
 use shoal_proto::TaskId;
@@ -35,6 +36,8 @@ use crate::host::random_bits;
 const MAX_PIDS: i64 = 4096;
 /// Makes the OOM killer choose a helper rather than a workload (proc_pid_oom_score_adj(5)).
 const OOM_SCORE_ADJ: i32 = 1000;
+/// The kernel's default period of a CPU quota, in microseconds.
+const CPU_PERIOD_MICROS: i64 = 100_000;
 
 /// Why a helper program could not be run.
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +72,8 @@ pub(crate) struct HelperCommand {
     /// How far the program's writable mappings may exceed `max_memory`, because it does not use
     /// all of them.
     pub(crate) unused_mapping_bytes: u64,
+    /// The share of one core that the program may use, if the host supports CPU limits.
+    pub(crate) max_cpu_percent: Option<u8>,
     /// The whole environment. It is not written to disk.
     pub(crate) env: Vec<(String, String)>,
     /// Bind mounts as `(host directory, path in the container, access)`.
@@ -144,8 +149,12 @@ impl Container {
         let create = move || {
             let secret_env = Some(write_env(&node, &id, &command.env)?);
             write_files(&node.payloads.task_dir(&id), &mut command)?;
+            let max_cpu_percent = command.max_cpu_percent;
             let request = request(command, hostname(&node), &node.files_dir(&id))?;
             node.runtime.create(&id, CreateRequest { secret_env, ..request })?;
+            if let Some(percent) = max_cpu_percent {
+                limit_cpu(&node, &id, percent);
+            }
             Ok::<_, HelperError>(())
         };
         shoal_spawn::blocking(create).await.map_err(io::Error::other)??;
@@ -230,6 +239,19 @@ pub(crate) fn request(
         cgroup_parent: String::new(),
         nested_in: None,
     })
+}
+
+/// Sets the CPU quota of a created container. In the create request, it would prevent the start on a
+/// host without CPU limits.
+fn limit_cpu(node: &Node, id: &str, percent: u8) {
+    let mut cpu = LinuxCpu::default();
+    cpu.set_quota(Some(CPU_PERIOD_MICROS / 100 * i64::from(percent)));
+    let mut limits = LinuxResources::default();
+    limits.set_cpu(Some(cpu));
+
+    if let Err(error) = node.runtime.update(id, &limits) {
+        tracing::debug!(%error, "the helper runs without its CPU limit");
+    }
 }
 
 fn empty_rootfs(dir: &Path) -> io::Result<Rootfs> {

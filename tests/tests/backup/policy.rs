@@ -56,6 +56,13 @@ fn one_policy_covers_a_remote_project_directory_and_keeps_its_key() {
     let read = restic.args(["--no-cache", "--no-lock", "dump", "latest", "/data/photo"]).output();
     assert_eq!(read.unwrap().stdout, b"pixels");
 
+    // A derived password is not stretched. At full speed, restic chooses several times this cost.
+    let key_file = fs::read_dir(format!("{repository}/_cluster/keys")).unwrap().next().unwrap();
+    let scrypt: serde_json::Value =
+        serde_json::from_slice(&fs::read(key_file.unwrap().path()).unwrap()).unwrap();
+    let cost = scrypt["N"].as_u64().unwrap() * scrypt["p"].as_u64().unwrap();
+    assert!(cost <= 1 << 16, "{scrypt}");
+
     let again = ctl(agent, 0, "backup policy set");
     assert!(again.stdout.is_empty() && again.stderr.contains("Keep:        all"), "{again:?}");
     let foreign = format!("{repository}/_volumes");

@@ -59,6 +59,9 @@ const FAILED_ALLOCATION: [&str; 3] =
     ["out of memory", "runtime: cannot allocate memory", "pthread_create failed"];
 /// The commands that do not load the repository's index.
 const QUERIES: [&str; 6] = ["cat", "init", "key", "list", "snapshots", "unlock"];
+/// The share of a core for `restic init` if the password needs no stretching. restic has no option
+/// for the cost of its key derivation, but calibrates it to take half a second during `init`.
+const CALIBRATION_CPU_PERCENT: u8 = 10;
 /// Allowance for thread stacks and for heap that Go has released but keeps mapped.
 const UNUSED_MAPPING_BYTES: u64 = 1 << 30;
 const MAX_STDOUT_BYTES: usize = 32 << 20;
@@ -76,6 +79,7 @@ pub(super) struct Restic<'a> {
     pub(super) location: String,
     access: MountAccess,
     secrets: Vec<(String, String)>,
+    has_random_password: bool,
     pub(super) scratch: Scratch,
     pub(super) local: Arc<LocalLocks>,
     /// Repositories of this volume under replaced recovery keys, oldest first.
@@ -136,6 +140,7 @@ impl<'a> Restic<'a> {
             location: location.to_owned(),
             access,
             secrets: secrets::variables(secrets)?,
+            has_random_password: secrets::is_random_key(&secrets.password),
             scratch: Scratch::new(&node.data_dir),
             local: LocalLocks::of(location),
             earlier,
@@ -345,7 +350,9 @@ impl<'a> Restic<'a> {
         mounts.extend(self.dir().map(|dir| (dir.into(), REPOSITORY_DIR.into(), self.access)));
         let repository = if self.dir().is_some() { REPOSITORY_DIR } else { &self.location };
 
-        let max_memory = self.memory_limit(args.first().copied().unwrap_or_default());
+        let name = args.first().copied().unwrap_or_default();
+        let creates_cheap_key = name == "init" && self.has_random_password;
+        let max_memory = self.memory_limit(name);
         // Without a soft limit, Go lets the heap grow to twice the live data before it collects.
         let soft_limit = (max_memory.bytes / 4 * 3).to_string();
         let settings = [
@@ -368,6 +375,7 @@ impl<'a> Restic<'a> {
             env,
             mounts,
             max_memory: Some(max_memory),
+            max_cpu_percent: creates_cheap_key.then_some(CALIBRATION_CPU_PERCENT),
             unused_mapping_bytes: UNUSED_MAPPING_BYTES,
             capabilities: CAPABILITIES,
             has_network: self.dir().is_none(),

@@ -1,7 +1,7 @@
 //! Creates snapshots, and deletes those that the managers have found to be expired.
 //!
-//! Each run of restic spends half a second on its key, so a backup creates the repository or removes
-//! locks only after a failure.
+//! Each run of restic spends up to half a second on its key, so a backup creates the repository or
+//! removes locks only after a failure.
 
 use std::collections::BTreeMap;
 use std::path::Path;

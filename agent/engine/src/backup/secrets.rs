@@ -18,6 +18,15 @@ pub(super) const ALLOWED_VARIABLES: [&str; 7] = [
     "AWS_SECRET_KEY",
 ];
 
+/// Number of hexadecimal digits of a 256-bit key.
+const KEY_DIGITS: usize = 64;
+
+/// Returns whether `password` is a 256-bit key, as those derived from the recovery key are. Nobody
+/// can guess such a key, however fast each attempt is.
+pub(super) fn is_random_key(password: &[u8]) -> bool {
+    password.len() == KEY_DIGITS && password.iter().all(u8::is_ascii_hexdigit)
+}
+
 /// Returns the password and the S3 credentials as variables. Like restic's `--password-file`,
 /// ignores whitespace around the password.
 pub(super) fn variables(secrets: &BackupSecrets) -> Result<Vec<(String, String)>, BackupError> {
@@ -61,6 +70,8 @@ pub(super) fn variables(secrets: &BackupSecrets) -> Result<Vec<(String, String)>
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::volume::recovery_key::RecoveryKey;
+
     use super::*;
 
     fn parse(password: &str, credentials: &str) -> Result<Vec<String>, BackupError> {
@@ -70,6 +81,15 @@ mod tests {
             earlier: Vec::new(),
         };
         Ok(variables(&secrets)?.iter().map(|(name, value)| format!("{name}={value}")).collect())
+    }
+
+    #[test]
+    fn only_a_256_bit_key_needs_no_stretching() {
+        let derived = RecoveryKey::from_random([7; 32]).password("_volumes/data");
+        assert!(is_random_key(derived.as_bytes()));
+        for phrase in ["", "cafe", &derived[1..], &"word".repeat(16)] {
+            assert!(!is_random_key(phrase.as_bytes()), "{phrase}");
+        }
     }
 
     #[test]
