@@ -60,8 +60,7 @@ use crate::distribution::image_p2p::BlobServer;
 use crate::distribution::registry::Registry;
 
 const LOCAL_LIMITS: Limits = Limits {
-    // A frame holds a whole archive chunk.
-    max_frame_bytes: Some(256 << 10),
+    max_frame_bytes: Some(shoal_rpc::dial::LARGE_FRAME_BYTES),
     window_bytes: shoal_rpc::dial::LARGE_WINDOW_BYTES,
     ..Limits::new(Protocol::Grpc)
 };

@@ -54,6 +54,9 @@ use crate::{shim, shim_protocol, sys};
 
 /// The `argv[0]` of the helper process.
 const NAME: &str = "shoal-files";
+/// Capacity of the pipes that carry an archive. With the default of 64 KiB, the agent and the helper
+/// take turns instead of working at the same time.
+const PIPE_BYTES: usize = 1 << 20;
 
 /// An archive operation on a container's files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,6 +182,11 @@ impl ArchiveProcess {
         command.arg0(NAME).env_clear().current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn()?;
+        let pipes = [child.stdin.as_ref().map(AsFd::as_fd), child.stdout.as_ref().map(AsFd::as_fd)];
+        for pipe in pipes.into_iter().flatten() {
+            // A smaller pipe is only slower.
+            let _ = rustix::pipe::fcntl_setpipe_size(pipe, PIPE_BYTES);
+        }
 
         // The PID cannot be reused until the child is reaped.
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();

@@ -19,6 +19,10 @@ const MIN_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// block the other calls, and h2 ends the connection once about 10,000 small frames are unread.
 pub const LARGE_WINDOW_BYTES: u32 = 64 << 20;
 
+/// HTTP/2 frame size of a connection that carries archives. The default of 16 KiB costs a system call
+/// and a wakeup on each side for every such piece.
+pub const LARGE_FRAME_BYTES: u32 = 256 << 10;
+
 /// Timeouts that determine how quickly a connection detects an unreachable node.
 #[derive(Debug, Clone, Copy)]
 pub struct Dialer {

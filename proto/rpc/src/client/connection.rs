@@ -20,7 +20,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::{ConnectError, Host, SshTarget};
-use crate::dial::{LARGE_WINDOW_BYTES, root_cause};
+use crate::dial::{LARGE_FRAME_BYTES, LARGE_WINDOW_BYTES, root_cause};
 use crate::sanitize::sanitize_response;
 
 /// Timeout for name resolution and the TCP and TLS handshakes together.
@@ -123,6 +123,7 @@ impl Connection {
             .timer(TokioTimer::new())
             .max_header_list_size(MAX_HEADER_BYTES)
             .initial_connection_window_size(LARGE_WINDOW_BYTES)
+            .max_frame_size(LARGE_FRAME_BYTES)
             .keep_alive_interval((!matches!(host, Host::Unix(_))).then_some(PING_INTERVAL))
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
