@@ -180,6 +180,12 @@ impl Session<'_> {
                     Some(Part::Exec(_)) | None => {}
                 },
                 Err(status) if self.is_fatal(&status) => return Err(status.into()),
+                // Unlike a lost connection, a status from the agent has no source.
+                Err(status)
+                    if output_tracker.is_none() && std::error::Error::source(&status).is_none() =>
+                {
+                    bail!("the agent terminated the command: {}", status.message())
+                }
                 Ok(None) | Err(_) => {
                     let Some(tracker) = &mut output_tracker else {
                         bail!("the agent closed the connection, which terminated the command")
