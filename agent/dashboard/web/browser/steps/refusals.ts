@@ -14,7 +14,7 @@ export async function releaseDomain(ui: Dashboard) {
   await ui.field("Stack name").fill("heir");
   await ui.edit(SITE + ROUTE);
   await ui.button("Review plan").click();
-  await ui.sees(/belongs to stack former.* an admin can release it$/);
+  await ui.sees(/belongs to stack former.* an admin can release it(?! \()/);
   await ui.button("Discard changes").click();
 
   await ui.visit("/stacks/former");
