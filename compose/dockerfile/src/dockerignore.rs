@@ -1,7 +1,10 @@
 //! Pattern matching for `.dockerignore` and `--exclude`, compatible with moby/patternmatcher.
 
+mod rule_set;
+
 use std::fmt;
 
+use self::rule_set::RuleSet;
 use crate::diagnostic::{Errors, Source, truncated};
 use crate::glob::{self, Token};
 use crate::memory_budget::{ENTRY_OVERHEAD, MemoryBudget, PATTERN_BYTE_COST, source_bytes};
@@ -111,9 +114,18 @@ impl fmt::Debug for Pattern {
 }
 
 /// Rules that exclude paths from a build context or a copy.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct Ignore {
     rules: Vec<Rule>,
+    /// The patterns of `rules` as one automaton. Without it, they are tried in turn.
+    set: Option<RuleSet>,
+}
+
+// Cache keys include this text.
+impl fmt::Debug for Ignore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ignore").field("rules", &self.rules).finish()
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -127,8 +139,8 @@ struct Rule {
 /// children.
 #[derive(Debug, Clone, Default)]
 pub struct Matches {
-    /// For each rule, whether it matched the path or one of its parents.
-    rules: Vec<bool>,
+    /// The indexes of the rules that matched the path or one of its parents, in ascending order.
+    rules: Vec<usize>,
     is_ignored: bool,
 }
 
@@ -178,6 +190,8 @@ impl Ignore {
                 }
             }
         }
+
+        all.set = RuleSet::new(all.rules.iter().map(|rule| &rule.pattern));
         errors.into_result(all)
     }
 
@@ -233,20 +247,31 @@ impl Ignore {
     /// default value for a top-level path.
     #[must_use]
     pub fn matches(&self, path: &str, dir: &Matches) -> Matches {
+        let mut rules = self.matching_rules(path);
+        rules.extend(&dir.rules);
+        rules.sort_unstable();
+        rules.dedup();
+
         let mut is_ignored = false;
-        let mut rules = Vec::with_capacity(self.rules.len());
-        for (number, rule) in self.rules.iter().enumerate() {
-            let matched_parent = dir.rules.get(number).copied().unwrap_or(false);
+        rules.retain(|number| {
+            let excludes = !self.rules[*number].negated;
             // A rule that cannot change the outcome is skipped, so children do not inherit a match
             // from it.
-            let changes_outcome = if rule.negated { is_ignored } else { !is_ignored };
-            let matched = matched_parent || (changes_outcome && rule.pattern.matches(path));
-            if matched {
-                is_ignored = !rule.negated;
+            let applies = excludes != is_ignored || dir.rules.binary_search(number).is_ok();
+            if applies {
+                is_ignored = excludes;
             }
-            rules.push(matched);
-        }
+            applies
+        });
         Matches { rules, is_ignored }
+    }
+
+    /// Returns the indexes of the rules whose patterns match `path` itself.
+    fn matching_rules(&self, path: &str) -> Vec<usize> {
+        if let Some(set) = &self.set {
+            return set.matching(path);
+        }
+        (0..self.rules.len()).filter(|number| self.rules[*number].pattern.matches(path)).collect()
     }
 
     /// Returns whether `path` is excluded, directly or through a parent directory.
@@ -269,11 +294,12 @@ impl Ignore {
     /// Returns whether everything under `dir` is excluded, so that a walk can skip it.
     #[must_use]
     pub fn ignores_all_in(&self, dir: &str, matches: &Matches) -> bool {
-        let mut rules = self.rules.iter().zip(&matches.rules);
-        let may_reinclude = |(rule, matched): (&Rule, &bool)| {
-            rule.negated && !matched && rule.pattern.can_match_under(dir)
+        let may_reinclude = |(number, rule): (usize, &Rule)| {
+            rule.negated
+                && matches.rules.binary_search(&number).is_err()
+                && rule.pattern.can_match_under(dir)
         };
-        matches.is_ignored && !rules.any(may_reinclude)
+        matches.is_ignored && !self.rules.iter().enumerate().any(may_reinclude)
     }
 }
 

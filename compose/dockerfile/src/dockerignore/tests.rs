@@ -1,6 +1,70 @@
 //! Test cases adapted from moby/patternmatcher.
 
+use proptest::collection::vec;
+use proptest::prelude::{ProptestConfig, Strategy, proptest};
+use proptest::sample::select;
+use proptest::test_runner::RngSeed;
+
 use super::*;
+
+const RULE_PARTS: &[&str] = &[
+    "a", "b", "ü", ".", "/", "/", "*", "*", "**", "**/", "?", "[a-b]", "[^a]", "[b-a]", "[^b-a]",
+    "[^/]", "[&~ü]", r"[\--/]", r"\*", "$", " ",
+];
+const NAME_PARTS: &[&str] = &["a", "a", "b", "ü", ".", "*", "$", " ", "&", "\n"];
+
+fn text(parts: &'static [&'static str], max_parts: usize) -> impl Strategy<Value = String> {
+    vec(select(parts), 1..=max_parts).prop_map(|parts| parts.concat())
+}
+
+/// Tries each rule in turn, as `MatchesUsingParentResults` of moby/patternmatcher does. Updates
+/// `matched`, which has the results of the parent directory.
+fn is_ignored_by_moby(ignore: &Ignore, path: &str, matched: &mut [bool]) -> bool {
+    let mut is_ignored = false;
+    for (rule, matched) in ignore.rules.iter().zip(matched) {
+        *matched |= rule.negated == is_ignored && rule.pattern.matches(path);
+        if *matched {
+            is_ignored = !rule.negated;
+        }
+    }
+    is_ignored
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn rule_set_agrees_with_single_rules(
+        rules in vec((select(&["", "", "!"][..]), text(RULE_PARTS, 4)), 1..8),
+        paths in vec(vec(text(NAME_PARTS, 2), 1..4), 20),
+    ) {
+        let lines = rules.iter().filter(|(_, rule)| !rule.trim().is_empty());
+        let lines: String = lines.flat_map(|(sign, rule)| [*sign, rule.as_str(), "\n"]).collect();
+        let ignore = Ignore::parse(".dockerignore", &format!("first\n{lines}")).unwrap();
+        assert!(ignore.set.is_some());
+        let plain = Ignore { set: None, ..ignore.clone() };
+
+        for names in paths {
+            let mut matched = vec![false; ignore.rules.len()];
+            for depth in 1..=names.len() {
+                let path = names[..depth].join("/");
+                assert_eq!(ignore.matching_rules(&path), plain.matching_rules(&path), "{path:?}");
+                let expected = is_ignored_by_moby(&ignore, &path, &mut matched);
+                assert_eq!(ignore.ignores(&path), expected, "{path:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn rules_apply_even_if_they_are_too_many_for_a_set() {
+    for (count, has_set) in [(200, true), (6000, false)] {
+        let rules: String = (0..count).map(|number| format!("**/*.e{number}x*\n")).collect();
+        let ignore = Ignore::parse(".dockerignore", &rules).unwrap();
+        assert_eq!(ignore.set.is_some(), has_set, "{count}");
+        assert_eq!(["a/b.e199x1", "a/b.e199"].map(|path| ignore.ignores(path)), [true, false]);
+    }
+}
 
 #[test]
 fn pattern_matches_path_or_parent_dir() {

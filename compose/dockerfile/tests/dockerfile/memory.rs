@@ -116,6 +116,11 @@ fn large_files_fail_within_the_budget() {
         for text in ["a\n".repeat(2_000_000), "a\n".repeat(150_000), "a".repeat(4_000_000)] {
             assert!(with_limits(MAX_BYTES, || Ignore::parse(".dockerignore", &text)).is_err());
         }
+        // These are about the largest rules that are compiled to one automaton.
+        for rule in ["???????", "*a*", "[^a][^b]", "abcdefghijklmnopqrstuvwxyz"] {
+            let text = format!("{rule}\n").repeat(2000);
+            with_limits(MAX_BYTES, || Ignore::parse(".dockerignore", &text)).unwrap();
+        }
     }));
 }
 
