@@ -10,6 +10,7 @@ pub(super) mod layer;
 pub(super) mod link_flag;
 pub(super) mod memory_pool;
 pub(super) mod plan;
+pub(super) mod plan_path;
 pub(super) mod source_match;
 pub(super) mod write;
 

@@ -150,6 +150,16 @@ pub(in crate::build) fn hash_content(file: &File, stop: &CancelToken) -> io::Res
     Ok(hasher.finalize().into())
 }
 
+/// Returns what [`hash_content`] returns for a file that has `data`.
+pub(in crate::build) fn hash_data(data: &[u8]) -> FileHash {
+    let mut hasher = Sha256::new();
+    for (at, chunk) in (0..).step_by(CHUNK_SIZE).zip(data.chunks(CHUNK_SIZE)) {
+        add_chunk(&mut hasher, at, chunk);
+    }
+    add_size(&mut hasher, data.len() as u64);
+    hasher.finalize().into()
+}
+
 /// Hashes a symlink target.
 pub(in crate::build) fn hash_symlink(target: &Path) -> FileHash {
     Sha256::digest(target.as_os_str().as_bytes()).into()
@@ -185,27 +195,34 @@ fn add_content(hasher: &mut Sha256, file: &File, stop: &CancelToken) -> io::Resu
             at = (next - next % CHUNK_SIZE as u64).max(at);
         }
         let length = fill(file, &mut chunk, at)?;
-        let data = &chunk[..length];
-        if data != &ZEROS[..length] {
-            for number in [at, length as u64] {
-                hasher.update(number.to_le_bytes());
-            }
-            hasher.update(data);
-        }
+        add_chunk(hasher, at, &chunk[..length]);
         at += length as u64;
         if length < chunk.len() {
             break;
         }
     }
-    // End with an impossible offset and the file size, so that trailing zeros affect the hash.
-    for number in [u64::MAX, at] {
-        hasher.update(number.to_le_bytes());
-    }
+    add_size(hasher, at);
     Ok(())
 }
 
+fn add_chunk(hasher: &mut Sha256, at: u64, data: &[u8]) {
+    if data != &ZEROS[..data.len()] {
+        for number in [at, data.len() as u64] {
+            hasher.update(number.to_le_bytes());
+        }
+        hasher.update(data);
+    }
+}
+
+/// Ends with an impossible offset and the file size, so that trailing zeros affect the hash.
+fn add_size(hasher: &mut Sha256, size: u64) {
+    for number in [u64::MAX, size] {
+        hasher.update(number.to_le_bytes());
+    }
+}
+
 /// Reads until `chunk` is full or the file ends.
-fn fill(file: &File, chunk: &mut [u8], at: u64) -> io::Result<usize> {
+pub(super) fn fill(file: &File, chunk: &mut [u8], at: u64) -> io::Result<usize> {
     let mut length = 0;
     while length < chunk.len() {
         match file.read_at(&mut chunk[length..], at + length as u64) {
@@ -294,6 +311,15 @@ mod tests {
         // Hashing terabytes of holes must be fast.
         holes.set_len(3_000_000_000_000).unwrap();
         sum(&holes);
+    }
+
+    #[test]
+    fn data_hashes_like_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        for text in ["", "\0\0", "text", &"a".repeat(CHUNK_SIZE), &"a".repeat(CHUNK_SIZE + 1)] {
+            let hashed = hash_content(&file(&dir.path().join("a"), text), &CancelToken::default());
+            assert_eq!(hash_data(text.as_bytes()), hashed.unwrap(), "{} bytes", text.len());
+        }
     }
 
     #[test]

@@ -18,6 +18,7 @@ use shoal_files::{MemoryBudget, kind};
 use super::chmod::Chmod;
 use super::hash_cache::{FileHash, FileVersion};
 use super::memory_pool::PoolShare;
+use super::plan_path::PlanPath;
 use crate::build::error::CopyError;
 use crate::build::merged_layers::{Dir, ResolvedPath, Tree, TreeEntry};
 use crate::concurrency::cancel::CancelToken;
@@ -80,7 +81,7 @@ pub(in crate::build) enum Content {
 /// The contents of a layer that has not been written yet.
 pub(in crate::build) struct CopyPlan {
     /// The entries by relative path. Directories sort before their contents.
-    pub(in crate::build) items: BTreeMap<PathBuf, Item>,
+    pub(in crate::build) items: BTreeMap<PlanPath, Item>,
     /// The source trees. Index 0 is the destination image.
     pub(in crate::build) origins: Vec<Origin>,
     /// Hard-linked files by source index, device and inode.
@@ -175,8 +176,10 @@ impl CopyPlan {
             self.ensure_dir(&entry.path, dir_item)?;
             return Ok((entry.path, true));
         }
-        let is_planned =
-            self.items.get(&entry.path).is_some_and(|item| item.kind == FileType::Directory);
+        let is_planned = self
+            .items
+            .get(entry.path.as_path())
+            .is_some_and(|item| item.kind == FileType::Directory);
         Ok((entry.path, is_planned || entry.dir.is_some()))
     }
 
@@ -313,7 +316,7 @@ impl CopyPlan {
 
         self.reserve_item(&path, &item)?;
         // Use the entry API: a lookup among thousands of paths costs about as much as a stat call.
-        let entry = self.items.entry(path);
+        let entry = self.items.entry(PlanPath::new(path));
         if !replaces {
             let existing = match &entry {
                 btree_map::Entry::Occupied(slot) => Some(slot.get().kind),
@@ -344,7 +347,7 @@ impl CopyPlan {
 
     pub(in crate::build) fn insert(&mut self, path: PathBuf, item: Item) -> Result<(), CopyError> {
         self.reserve_item(&path, &item)?;
-        self.items.insert(path, item);
+        self.items.insert(PlanPath::new(path), item);
         Ok(())
     }
 
@@ -379,7 +382,7 @@ impl CopyPlan {
             match first.entry(inode) {
                 Entry::Occupied(first) => item.content = Content::HardLink(first.get().clone()),
                 Entry::Vacant(entry) => {
-                    entry.insert(path.clone());
+                    entry.insert(path.to_path_buf());
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Writes a planned layer to disk. The kernel copies the data and uses reflinks where possible.
+//! Writes a planned layer to disk. The kernel copies large files, with reflinks where possible.
 //!
 //! Sources and previous layers may contain arbitrary symlinks. Every operation is therefore
 //! relative to a directory that was opened beneath the layer without following symlinks.
@@ -53,7 +53,7 @@ impl CopyPlan {
                 (_, Content::HardLink(_)) => &mut hard_links,
                 _ => &mut files,
             };
-            list.push((number, path, item));
+            list.push((number, &**path, item));
         }
 
         let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -111,6 +111,8 @@ const MIN_PARALLEL_FILES: usize = 500;
 /// Bytes copied between free space and cancellation checks. Kept small because a small disk has
 /// little reserve.
 const CHUNK_SIZE: u64 = 1 << 20;
+/// Maximum size of a file that is copied through memory, which takes fewer system calls.
+const MAX_BUFFERED_BYTES: u64 = 32 << 10;
 /// Resolve flags that forbid symlinks and escapes.
 const CONFINED: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
 
@@ -132,7 +134,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Writes `items`, each with its index in the plan.
-    fn write(&mut self, items: &[(usize, &PathBuf, &Item)]) -> Result<(), CopyError> {
+    fn write(&mut self, items: &[(usize, &Path, &Item)]) -> Result<(), CopyError> {
         for (number, path, item) in items {
             self.plan.stop().check().map_err(|_| CopyError::Stopped)?;
             let sum = self.plan.sum(*number).copied();
@@ -205,14 +207,15 @@ impl Writer<'_> {
 
                 match source {
                     Source::File(file) => {
-                        let copied = self.copy(&file, &dir, name, item).map_err(io)?;
+                        let copied = dir.create(name).map_err(io)?;
+                        let data = self.copy(&file, &copied, item.size).map_err(io)?;
                         let xattr_source = origin.keeps_owners.then_some(file.as_fd());
 
                         // Image files are immutable, but context files may have changed since they
                         // were hashed.
                         let context_hash = if origin.keeps_owners { None } else { sum };
                         if let Some(sum) = context_hash
-                            && !self.matches_hash(&dir, name, sum).map_err(io)?
+                            && self.hash_copy(&dir, name, data).map_err(io)? != Some(sum)
                         {
                             if let Some(previous) = self.previous {
                                 previous.hashes.invalidate(identity);
@@ -277,22 +280,33 @@ impl Writer<'_> {
         Ok((dir, name))
     }
 
-    /// Copies a file's contents, preserving holes.
-    fn copy(
+    /// Copies `size` bytes, preserving holes. Returns the bytes if they have passed through memory.
+    fn copy(&mut self, from: &File, mut to: &File, size: u64) -> io::Result<Option<Vec<u8>>> {
+        let is_sparse = has_holes(&fstat(from)?);
+        if is_sparse || size > MAX_BUFFERED_BYTES {
+            return self.copy_in_kernel(from, to, size, is_sparse).map(|()| None);
+        }
+
+        let mut data = vec![0; size as usize];
+        let length = hash_cache::fill(from, &mut data, 0)?;
+        data.truncate(length);
+        self.space.charge(to, size)?;
+        to.write_all(&data)?;
+        Ok(Some(data))
+    }
+
+    fn copy_in_kernel(
         &mut self,
         mut from: &File,
-        dir: &SafeDir,
-        name: &OsStr,
-        item: &Item,
-    ) -> io::Result<File> {
-        let mut file = dir.create(name)?;
-        let is_sparse = has_holes(&fstat(from)?);
+        mut file: &File,
+        size: u64,
+        is_sparse: bool,
+    ) -> io::Result<()> {
         let mut at = 0;
-
-        while at < item.size {
-            let mut end = item.size;
+        while at < size {
+            let mut end = size;
             if is_sparse {
-                let data = next_data(from, at, item.size);
+                let data = next_data(from, at, size);
                 (at, end) = (data.start, data.end);
                 from.seek(SeekFrom::Start(at))?;
                 file.seek(SeekFrom::Start(at))?;
@@ -303,23 +317,31 @@ impl Writer<'_> {
                 let copied = io::copy(&mut from.take(CHUNK_SIZE.min(end - at)), &mut file)?;
                 // The source was truncated. The caller detects this by its hash or timestamps.
                 if copied == 0 {
-                    return Ok(file);
+                    return Ok(());
                 }
-                self.space.charge(&file, copied)?;
+                self.space.charge(file, copied)?;
                 at += copied;
             }
         }
 
         if is_sparse {
-            file.set_len(item.size)?;
+            file.set_len(size)?;
         }
-        Ok(file)
+        Ok(())
     }
 
-    /// Returns whether a written file matches the hash `sum`.
-    fn matches_hash(&self, dir: &SafeDir, name: &OsStr, sum: FileHash) -> io::Result<bool> {
-        let Some(file) = dir.open_file(name)? else { return Ok(false) };
-        Ok(hash_cache::hash_content(&file, self.plan.stop())? == sum)
+    /// Hashes a written file, which is read back unless its `data` is at hand.
+    fn hash_copy(
+        &self,
+        dir: &SafeDir,
+        name: &OsStr,
+        data: Option<Vec<u8>>,
+    ) -> io::Result<Option<FileHash>> {
+        if let Some(data) = data {
+            return Ok(Some(hash_cache::hash_data(&data)));
+        }
+        let file = dir.open_file(name)?;
+        file.map(|file| hash_cache::hash_content(&file, self.plan.stop())).transpose()
     }
 
     /// Sets the owner, mode, xattrs and timestamps.
