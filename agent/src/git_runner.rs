@@ -98,10 +98,10 @@ impl GitRunner for LocalGitRunner {
         let (spec, log, remote) = (job.spec, job.log, repository(&job.remote)?);
         log.line(&format!("Fetching {}", remote.url));
         let fetch_limit = spec.fetch_limit();
-        let fetched = self
-            .git
-            .fetch(&job.cache_name, &remote, &spec.reference, &job.commit, fetch_limit)
-            .await;
+        let wanted = (spec.reference.as_str(), job.commit.as_str());
+        let project = Some(spec.directory.as_str());
+        let fetched =
+            self.git.fetch_files(&job.cache_name, &remote, wanted, fetch_limit, project).await;
         let (commit, archive) = fetched.map_err(|error| convert(&job.remote, &error))?;
         log.set_commit(commit.clone());
 

@@ -10,6 +10,7 @@ mod commit_archive;
 mod error;
 mod lfs;
 mod repository;
+mod selection;
 mod submodule;
 mod transport;
 
@@ -87,8 +88,25 @@ impl GitClient {
         id: &'a str,
         limit: u64,
     ) -> BoxFuture<'a, Result<(GitCommit, CommitArchive), FetchError>> {
+        self.fetch_files(stack, remote, (reference, id), limit, None)
+    }
+
+    /// Works like [`Self::fetch`] for a `commit` that is given by its reference and ID. With a
+    /// `project` directory, the archive of a large commit starts with only the small files of that
+    /// directory and its parents. [`CommitArchive::export`] adds others.
+    ///
+    /// # Errors
+    /// Fails if the commit cannot be fetched, is malformed or exceeds a limit.
+    pub fn fetch_files<'a>(
+        &'a self,
+        stack: &'a str,
+        remote: &'a RemoteRepository,
+        commit: (&'a str, &'a str),
+        limit: u64,
+        project: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(GitCommit, CommitArchive), FetchError>> {
         Box::pin(async move {
-            let fetched = CommitArchive::fetch(self, stack, remote, reference, id, limit).await;
+            let fetched = CommitArchive::fetch(self, stack, remote, commit, limit, project).await;
             if matches!(fetched, Err(FetchError::DiskFull)) {
                 self.cache.clear();
             }

@@ -371,12 +371,13 @@ impl Builder {
             Kind::Image => {
                 let owners = owners(spec, &names);
                 let is_for_deploy = spec.for_deploy;
+                let service_names = service_names(spec, &names);
                 let stack = Some(spec.stack.clone()).filter(|stack| !stack.is_empty());
                 let keep = move |store: &Arc<Inner>| {
                     let (id, digest) =
                         output::store_images(store, images, &names, &owners, stack.as_deref())?;
                     if is_for_deploy {
-                        store.record_deploy_build(&digest, names.first())?;
+                        store.record_deploy_build(&digest, &service_names)?;
                     } else {
                         store.keep_for_tags(&id, &names)?;
                     }
@@ -554,6 +555,12 @@ fn parse_tags(spec: &BuildSpec) -> Result<Vec<Reference>, BuildError> {
         }
     });
     names.collect()
+}
+
+/// Returns those of the parsed tags `names` that are the images of services.
+fn service_names(spec: &BuildSpec, names: &[Reference]) -> Vec<Reference> {
+    let shared = names.iter().zip(&spec.tags).filter(|(_, tag)| spec.service_tags.contains(tag));
+    names.first().into_iter().chain(shared.map(|(name, _)| name)).cloned().collect()
 }
 
 /// Returns the platforms to build for. The default is the host's platform.

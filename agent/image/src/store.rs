@@ -551,17 +551,17 @@ impl Inner {
         })
     }
 
-    /// Records that a deploy has built the images of the manifest or index `digest` as `tag`, so that
+    /// Records that a deploy has built the images of the manifest or index `digest` as `tags`, so that
     /// they expire even if the deploy is refused.
     pub(crate) fn record_deploy_build(
         self: &Arc<Self>,
         digest: &Digest,
-        tag: Option<&Reference>,
+        tags: &[Reference],
     ) -> Result<(), ImageError> {
         self.add(|index| {
             for image in index.images.values_mut().filter(|image| image.documents.contains(digest))
             {
-                image.retention.record_deploy_build(tag);
+                image.retention.record_deploy_build(tags);
             }
             Ok(())
         })

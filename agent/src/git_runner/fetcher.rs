@@ -1,6 +1,6 @@
-//! Lets the deploy of a commit ask the engine for submodules and LFS files.
+//! Lets the deploy of a commit ask the engine for more of its files, submodules and LFS files.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use shoal_deploy::checkout::Fetcher;
 use shoal_engine::{CommitArchive, FetchError, SubmoduleError};
@@ -35,6 +35,11 @@ impl ArchiveFetcher {
 
 #[tonic::async_trait(?Send)]
 impl Fetcher for ArchiveFetcher {
+    async fn export(&mut self, paths: Vec<PathBuf>) -> Result<(), Status> {
+        let exported = self.archive.export(&paths).await;
+        exported.map_err(|error| self.status(&error))
+    }
+
     async fn add_submodule(&mut self, path: &Path) -> Result<(), Status> {
         let added = self.archive.add_submodule(path, &self.grants).await;
         added.map_err(|error| self.status(&error))

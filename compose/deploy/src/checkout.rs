@@ -40,7 +40,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::{Code, Status};
 
 pub use self::additions::Additions;
-use self::draft::Parser;
+use self::draft::{Draft, Parser};
 use self::fetcher::Completer;
 pub use self::fetcher::Fetcher;
 use self::preview::Preview;
@@ -182,17 +182,12 @@ async fn submit(
     let directory = absolute(ROOT, directory.trim_start_matches('/'));
     let settings = StackSource { directory, project: Some(project), ..StackSource::default() };
 
-    let observer = Observer::new(caller, fetch_limit);
+    let observer = Observer::new(&name, caller, fetch_limit);
     let parser =
         Parser { stack: &name, additions: &additions, archive, limit: &parser_limit, observer };
     let mut completer = Completer::new(&name, fetcher, Arc::clone(&log));
-    let parse = async |settings: StackSource| completer.parse(&parser, settings).await;
-    let mut draft = draft::load(settings, parse).await?;
-    drop(completer);
-    if let Some(((checkout, stack), promotion)) = draft.project.as_mut().zip(promotion) {
-        promotion.drop_pulled_builds(stack);
-        checkout.promotion = Some(Arc::new(promotion));
-    }
+    let promotion = promotion.map(Arc::new);
+    let mut draft = load(&parser, &mut completer, &settings, promotion.as_ref()).await?;
 
     if let Some((checkout, stack)) = draft.complete_project() {
         let state = DeployState::fetch(client.clone(), name.clone()).await?;
@@ -211,7 +206,13 @@ async fn submit(
         for warning in crate::new_warnings(&client, stack).await {
             note(format!("warning: {warning}"));
         }
+
+        if builds::lacks_files(&mut client, checkout, stack).await {
+            parser.observer.require_contexts();
+            draft = load(&parser, &mut completer, &settings, promotion.as_ref()).await?;
+        }
     }
+    drop(completer);
 
     let mut preview = Preview {
         client: client.clone(),
@@ -240,6 +241,22 @@ async fn submit(
     deployed.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
     deployed.notes.into_iter().for_each(note);
     Ok(())
+}
+
+/// Loads the project that `settings` selects, after fetching what it uses.
+async fn load(
+    parser: &Parser<'_>,
+    completer: &mut Completer,
+    settings: &StackSource,
+    promotion: Option<&Arc<Promotion>>,
+) -> Result<Draft, DeployError> {
+    let parse = async |settings: StackSource| completer.parse(parser, settings).await;
+    let mut draft = draft::load(settings.clone(), parse).await?;
+    if let Some(((checkout, stack), promotion)) = draft.project.as_mut().zip(promotion) {
+        promotion.drop_pulled_builds(stack);
+        checkout.promotion = Some(Arc::clone(promotion));
+    }
+    Ok(draft)
 }
 
 /// Returns the options of a sync. The leader sets those that can remove or replace anything.

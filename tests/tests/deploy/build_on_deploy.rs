@@ -151,7 +151,9 @@ services:
   two:
     <<: *usual
     image: app-two
-    build: {context: ., dockerfile_inline: \"FROM app-one\\nCOPY text /\\n\"}
+    build: &text {context: ., dockerfile_inline: \"FROM app-one\\nCOPY text /\\n\"}
+  twin: {<<: *usual, build: *text}
+  variant: {<<: *usual, build: {<<: *text, labels: {kind: variant}}}
   three:
     <<: *usual
     build: {context: three, secrets: [word], args: {BASE: busybox}}
@@ -163,7 +165,7 @@ fn tasks(agent: &Agent) -> BTreeMap<String, String> {
     agent.running("app").into_iter().map(|(task, _, name)| (name, task)).collect()
 }
 
-/// Deploys three services with `build` sections, then redeploys unchanged, with one changed file,
+/// Deploys services with `build` sections, then redeploys unchanged, with one changed file,
 /// and with a failing build.
 fn check_stack_builds(agents: &[&Agent]) {
     let agent = agents[0];
@@ -181,11 +183,14 @@ fn check_stack_builds(agents: &[&Agent]) {
     write(&dir, &files);
     let file = dir.join("compose.yml").display().to_string();
     let deploy = ["stack", "deploy", "--timeout", "60s", "-f", &file, "app"];
-    agent.must(&deploy);
+    let built = agent.expect_exit(0, &deploy);
+    assert!(built.stderr.contains("Built app-twin:latest"), "{built:#?}");
+    assert!(!built.stderr.contains("[twin"), "identical sections share a build: {built:#?}");
     let first = tasks(agent);
-    assert_eq!(first.len(), 2 + agents.len(), "{first:?}");
-    let text = || agent.must(&["exec", "app_two", "cat", "/one", "/text"]);
-    assert_eq!(text(), "one\nfirst");
+    assert_eq!(first.len(), 4 + agents.len(), "{first:?}");
+    let read = |service| agent.must(&["exec", service, "cat", "/one", "/text"]);
+    let texts = || ["app_two", "app_twin", "app_variant"].map(read);
+    assert_eq!(texts(), ["one\nfirst"; 3]);
     agent.must(&deploy);
     assert_eq!(tasks(agent), first, "an unchanged deploy should not replace tasks");
     write(&dir, &[("text", "second")]);
@@ -193,7 +198,8 @@ fn check_stack_builds(agents: &[&Agent]) {
     let second = tasks(agent);
     let changed = first.iter().filter(|(name, task)| second.get(*name) != Some(*task));
     let changed: Vec<&str> = changed.map(|(name, _)| name.as_str()).collect();
-    assert_eq!((changed, text()), (vec!["app_two.1"], "one\nsecond".to_owned()));
+    assert_eq!(changed, ["app_twin.1", "app_two.1", "app_variant.1"]);
+    assert_eq!(texts(), ["one\nsecond"; 3]);
 
     write(&dir, &[("three/Dockerfile", "FROM busybox\nRUN false\n"), ("text", "third")]);
     let failed = agent.expect_exit(1, &deploy);

@@ -1,15 +1,16 @@
-//! The files of a commit as one file, to which submodules and LFS files are appended on request.
+//! The files of a commit as one file, to which more are appended on request.
 //!
 //! The file is a sequence of tar archives. An entry of a later archive replaces the empty directory
-//! of a submodule, or a pointer file.
+//! of a submodule, a pointer file, or the placeholder for a part that was not exported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Seek, SeekFrom};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
+use shoal_files::SafeDir;
 use shoal_files::free_space::has_free_space;
 use shoal_proto::api::git_source::USER_PREFIX;
 use shoal_proto::git_lfs::{LfsFile, LfsObject};
@@ -19,6 +20,7 @@ use shoal_proto::v1::GitCommit;
 use super::cache::CachedDir;
 use super::command::{self, Budget};
 use super::repository::{Repository, Role};
+use super::selection::{Export, Selection};
 use super::{FetchError, GitClient, RemoteRepository, SubmoduleError, lfs, submodule};
 use crate::helper::scratch::Scratch;
 
@@ -33,6 +35,8 @@ pub struct CommitArchive {
     scope: String,
     file: File,
     source: Repository,
+    /// The parts of `source` that `file` has, unless it has all.
+    selection: Selection,
     /// The fetched submodules, by path.
     submodules: BTreeMap<PathBuf, Repository>,
     submodule_attempts: usize,
@@ -47,35 +51,100 @@ impl CommitArchive {
         client: &GitClient,
         stack: &str,
         remote: &RemoteRepository,
-        reference: &str,
-        id: &str,
+        (reference, id): (&str, &str),
         limit: u64,
+        project: Option<&str>,
     ) -> Result<(GitCommit, Self), FetchError> {
         let credentials = [remote.basic_auth.as_deref().unwrap_or_default(), &remote.private_key];
         let credentials = hex::encode(Sha256::digest(credentials.concat()));
         let scope = format!("{stack} {} {credentials}", remote.url);
 
-        let (mut downloads, mut files) = (Budget::new(limit), Budget::new(limit));
+        let mut downloads = Budget::new(limit);
         let role = Role::Source(reference);
-        let fetch =
-            Repository::fetch(client, &scope, remote.clone(), id, role, &mut downloads, files);
-        let (source, commit, read_only) = fetch.await?;
-        files.spend(read_only.metadata()?.len())?;
+        let source =
+            Repository::fetch(client, &scope, remote.clone(), id, role, &mut downloads).await?;
 
-        let path = format!("/proc/self/fd/{}", read_only.as_raw_fd());
-        let archive = Self {
+        let scratch = Scratch::new(&client.node.data_dir);
+        let dir = scratch.subdir("archive").map_err(io::Error::other)?;
+        let mut archive = Self {
             client: client.clone(),
             stack: stack.to_owned(),
             scope,
-            file: File::options().read(true).write(true).open(path)?,
-            source,
+            file: SafeDir::from_path(&dir)?.create_tmpfile()?,
+            source: source.clone(),
+            selection: Selection::default(),
             submodules: BTreeMap::new(),
             submodule_attempts: 0,
             used_objects: BTreeSet::new(),
             downloads,
-            files,
+            files: Budget::new(limit),
         };
+        let start = archive.export_first(project.filter(|_| source.is_large()));
+        let (commit, ()) = source.read(limit, start).await?;
         Ok((commit, archive))
+    }
+
+    /// Fills the archive before anything has a descriptor of it.
+    async fn export_first(&mut self, project: Option<&str>) -> Result<(), FetchError> {
+        if let Some(export) = project.and_then(|dir| self.selection.start_in(dir))
+            && self.append_part(export).await?
+        {
+            return Ok(());
+        }
+
+        self.files = Budget::new(self.files.limit);
+        let read_only = self.source.archive("", &[], self.files).await?;
+        self.files.spend(read_only.metadata()?.len())?;
+        let path = format!("/proc/self/fd/{}", read_only.as_raw_fd());
+        self.file = File::options().read(true).write(true).open(path)?;
+        Ok(())
+    }
+
+    /// Appends the commit's files at and below `paths`, which need not exist. If that is too much work,
+    /// replaces the archive's contents with the whole commit, without submodules and LFS files.
+    ///
+    /// # Errors
+    /// Fails if the commit is malformed or the files exceed the limit.
+    pub async fn export(&mut self, paths: &[PathBuf]) -> Result<(), FetchError> {
+        if let Some(export) = self.selection.start(paths)
+            && self.append_part(export).await?
+        {
+            return Ok(());
+        }
+
+        self.file.set_len(0)?;
+        self.files = Budget::new(self.files.limit);
+        self.submodules.clear();
+        self.submodule_attempts = 0;
+        let whole = self.source.archive("", &[], self.files).await?;
+        self.append_archive(whole).await
+    }
+
+    /// Runs `export`. Returns `false` if the whole commit must be exported instead, which also reports
+    /// what is wrong with a malformed commit.
+    async fn append_part(&mut self, export: Export) -> Result<bool, FetchError> {
+        let mut listing = Some(String::new());
+        if !export.dirs.is_empty() {
+            listing = self.source.list(&export.dirs).await;
+        }
+        let addition = listing.and_then(|listing| self.selection.finish(export, &listing));
+        let Some(addition) = addition else { return Ok(false) };
+        let Ok(entries) = addition.pack_entries() else { return Ok(false) };
+        self.append(entries.len() as u64, move |file| file.write_all(&entries)).await?;
+
+        if !addition.paths.is_empty() {
+            let archive = match self.source.archive("", &addition.paths, self.files).await {
+                Err(FetchError::InvalidCommit(_)) => return Ok(false),
+                archive => archive?,
+            };
+            self.append_archive(archive).await?;
+        }
+        Ok(true)
+    }
+
+    async fn append_archive(&mut self, mut archive: File) -> Result<(), FetchError> {
+        let bytes = archive.metadata()?.len();
+        self.append(bytes, move |file| io::copy(&mut archive, file).map(drop)).await
     }
 
     /// Returns a descriptor of the archive, which also sees later additions.
@@ -107,12 +176,11 @@ impl CommitArchive {
 
         let has_credentials = remote.basic_auth.is_some() || remote.parts.scheme == GitScheme::Ssh;
         let missing_grant = submodule::missing_grant(grants, &remote.parts.path);
-        let (repository, mut archive) = match missing_grant.filter(|_| has_credentials) {
+        let (repository, archive) = match missing_grant.filter(|_| has_credentials) {
             Some(grant) => self.fetch_without_credentials(remote, &id, prefix, grant).await?,
             None => self.fetch_with_credentials(remote, &id, prefix).await?,
         };
-        let bytes = archive.metadata()?.len();
-        self.append(bytes, move |file| io::copy(&mut archive, file).map(drop)).await?;
+        self.append_archive(archive).await?;
         self.submodules.insert(path.to_owned(), repository);
         Ok(())
     }
@@ -205,12 +273,19 @@ impl CommitArchive {
         let Self { client, scope, downloads, files, .. } = self;
         // What the token has fetched is out of reach once its grant is removed.
         let scope = format!("{scope} {}", remote.basic_auth.is_some());
-        let (url, role) = (remote.url.clone(), Role::Submodule(path));
-        match Repository::fetch(client, &scope, remote, id, role, downloads, *files).await {
-            Ok((repository, _, archive)) => Ok((repository, archive)),
+        let url = remote.url.clone();
+        let fetch = async {
+            let repository =
+                Repository::fetch(client, &scope, remote, id, Role::Submodule, downloads).await?;
+            let prefix = format!("{path}/");
+            let export = repository.archive(&prefix, &[], *files);
+            let (_, archive) = repository.read(downloads.limit, export).await?;
+            Ok::<_, FetchError>((repository, archive))
+        };
+        match fetch.await {
             Err(FetchError::Remote(cause)) => Err(FetchError::Remote(format!("{url}: {cause}"))),
             Err(FetchError::Refused(cause)) => Err(FetchError::Refused(format!("{url}: {cause}"))),
-            Err(error) => Err(error),
+            fetched => fetched,
         }
     }
 

@@ -16,10 +16,12 @@ use crate::helper::scratch::Scratch;
 use crate::helper::{HelperCommand, MountAccess};
 
 const ARCHIVE_FILE: &str = "files.tar";
-/// A source's own repository is quickly fetched again if it is smaller, so it is not cached.
-const MIN_CACHED_BYTES: u64 = 1 << 20;
+/// A smaller repository of a source is quickly fetched again and exported whole.
+const MIN_LARGE_BYTES: u64 = 1 << 20;
 /// Each fetch adds a pack. A repository with more files is deleted rather than repacked.
 const MAX_CACHED_FILES: u64 = 150;
+/// Keeps Git from reading wildcards and magic words in the names of a commit.
+const LITERAL_PATHS: &str = "--literal-pathspecs";
 /// Asks for the whole history, also in a shallow repository (git-fetch(1), `--unshallow`).
 const FULL_DEPTH: &str = "--depth=2147483647";
 
@@ -28,11 +30,11 @@ const FULL_DEPTH: &str = "--depth=2147483647";
 pub(super) enum Role<'a> {
     /// The source's own repository, with its branch or tag.
     Source(&'a str),
-    /// The submodule at this path.
-    Submodule(&'a str),
+    Submodule,
 }
 
 /// A repository that has the commit `id`.
+#[derive(Clone)]
 pub(super) struct Repository {
     client: GitClient,
     pub(super) remote: RemoteRepository,
@@ -40,11 +42,13 @@ pub(super) struct Repository {
     dir: PathBuf,
     /// Keeps `dir` from being deleted.
     cached: CachedDir,
+    /// The key under which the repository is cached, if it is worth that.
+    cache_key: Option<String>,
+    bytes: u64,
 }
 
 impl Repository {
-    /// Fetches the commit `id`, and charges `downloads` for it. Also returns its description and a
-    /// temporary tar archive of its files, which fits into `files`. `scope` separates the caches.
+    /// Fetches the commit `id`, and charges `downloads` for it. `scope` separates the caches.
     pub(super) async fn fetch(
         client: &GitClient,
         scope: &str,
@@ -52,8 +56,7 @@ impl Repository {
         id: &str,
         role: Role<'_>,
         downloads: &mut Budget,
-        files: Budget,
-    ) -> Result<(Self, GitCommit, File), FetchError> {
+    ) -> Result<Self, FetchError> {
         if !is_commit_id(id) {
             return Err(FetchError::InvalidCommit(format!("{id:?} is not a commit ID")));
         }
@@ -64,11 +67,18 @@ impl Repository {
         if cached.commit.is_empty() {
             create(&dir, id)?;
         }
-        let mut repository =
-            Self { client: client.clone(), remote, id: id.to_owned(), dir, cached };
+        let mut repository = Self {
+            client: client.clone(),
+            remote,
+            id: id.to_owned(),
+            dir,
+            cached,
+            cache_key: None,
+            bytes: 0,
+        };
 
         // The source's own repository is always asked, because that checks the credentials.
-        let is_submodule = matches!(role, Role::Submodule(_));
+        let is_submodule = matches!(role, Role::Submodule);
         let before = command::usage(&repository.dir).await?;
         if !is_submodule || repository.cached.commit != id {
             repository.download(role, *downloads).await?;
@@ -76,16 +86,30 @@ impl Repository {
         let after = command::usage(&repository.dir).await?;
         downloads.spend(after.bytes.saturating_sub(before.bytes))?;
 
-        let (commit, archive) =
-            tokio::join!(repository.describe(), repository.archive(role, files));
-        let (commit, archive) = (commit?, archive?);
-
         id.clone_into(&mut repository.cached.commit);
-        let is_worth_caching = is_submodule || after.bytes >= MIN_CACHED_BYTES;
-        if is_worth_caching && after.files <= MAX_CACHED_FILES {
-            client.cache.keep(key, repository.cached.clone(), after.bytes, downloads.limit);
+        repository.bytes = after.bytes;
+        let is_worth_caching = is_submodule || repository.is_large();
+        repository.cache_key = (is_worth_caching && after.files <= MAX_CACHED_FILES).then_some(key);
+        Ok(repository)
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.bytes >= MIN_LARGE_BYTES
+    }
+
+    /// Describes the commit while `export` reads its files. If both succeed, caches the repository of a
+    /// source with `fetch_limit`.
+    pub(super) async fn read<T>(
+        &self,
+        fetch_limit: u64,
+        export: impl Future<Output = Result<T, FetchError>>,
+    ) -> Result<(GitCommit, T), FetchError> {
+        let (commit, exported) = tokio::join!(self.describe(), export);
+        let (commit, exported) = (commit?, exported?);
+        if let Some(key) = self.cache_key.clone() {
+            self.client.cache.keep(key, self.cached.clone(), self.bytes, fetch_limit);
         }
-        Ok((repository, commit, archive))
+        Ok((commit, exported))
     }
 
     /// Runs a Git command that reads the repository. Returns its output, or `None` if it fails.
@@ -112,7 +136,7 @@ impl Repository {
         let (depth, refspecs) = match role {
             Role::Source("") => ("--depth=1", single("HEAD")),
             Role::Source(reference) => ("--depth=1", single(reference)),
-            Role::Submodule(_) => {
+            Role::Submodule => {
                 let all = ["heads", "tags"].map(|kind| format!("+refs/{kind}/*:refs/{kind}/*"));
                 (FULL_DEPTH, all.to_vec())
             }
@@ -145,16 +169,30 @@ impl Repository {
         Ok(GitCommit { id: id.clone(), subject: excerpt(subject), author: excerpt(author) })
     }
 
-    /// Returns a temporary tar archive of the commit's files. Those of a submodule are below its path.
-    async fn archive(&self, role: Role<'_>, budget: Budget) -> Result<File, FetchError> {
+    /// Lists the entries of the directories `dirs`, and their parents, for a
+    /// [`Selection`](super::selection::Selection). Returns `None` if that fails.
+    pub(super) async fn list(&self, dirs: &[String]) -> Option<String> {
+        let dirs = Vec::from_iter(dirs.iter().map(|dir| format!("./{dir}/")));
+        let mut args = vec![LITERAL_PATHS, "ls-tree", "-z", "-t", "-l", "--", self.id.as_str()];
+        args.extend(dirs.iter().map(String::as_str));
+        self.query(&args).await.ok()?
+    }
+
+    /// Returns a temporary tar archive of the commit's files at and below `paths`, or of all files if
+    /// there are no paths. The names in the archive start with `prefix`.
+    pub(super) async fn archive(
+        &self,
+        prefix: &str,
+        paths: &[String],
+        budget: Budget,
+    ) -> Result<File, FetchError> {
         let scratch = Scratch::new(&self.client.node.data_dir);
         let dir = scratch.subdir("archive").map_err(io::Error::other)?;
         let target = format!("--output={OUTPUT_DIR}/{ARCHIVE_FILE}");
-        let prefix = match role {
-            Role::Source(_) => "--prefix=".to_owned(),
-            Role::Submodule(path) => format!("--prefix={path}/"),
-        };
-        let args = ["archive", "--format=tar", &target, &prefix, &self.id];
+        let prefix = format!("--prefix={prefix}");
+        let mut args = vec![LITERAL_PATHS, "archive", "--format=tar", target.as_str()];
+        args.extend([prefix.as_str(), "--", self.id.as_str()]);
+        args.extend(paths.iter().map(String::as_str));
         let mut command = self.command(MountAccess::Read, &args)?;
         command.mounts.push((dir.clone(), OUTPUT_DIR.into(), MountAccess::Write));
 

@@ -51,11 +51,11 @@ impl Retention {
         }
     }
 
-    /// Records that the creation was part of a deploy, which may never commit it. `tag` is the name
-    /// of its services' image.
-    pub(crate) fn record_deploy_build(&mut self, tag: Option<&Reference>) {
+    /// Records that the creation was part of a deploy, which may never commit it. `tags` are the
+    /// names of its services' images.
+    pub(crate) fn record_deploy_build(&mut self, tags: &[Reference]) {
         self.is_new_deploy_build = true;
-        self.pending_tags.extend(tag.map(Reference::to_string));
+        self.pending_tags.extend(tags.iter().map(Reference::to_string));
     }
 
     pub(crate) fn record_user_tag(&mut self, tag: &Reference) {
@@ -164,7 +164,7 @@ mod tests {
             for event in events.split(' ') {
                 match event {
                     "build" => retention.record_creation(&[TAG.parse().unwrap()], now),
-                    "for-deploy" => retention.record_deploy_build(Some(&TAG.parse().unwrap())),
+                    "for-deploy" => retention.record_deploy_build(&[TAG.parse().unwrap()]),
                     "tag" => retention.record_user_tag(&TAG.parse().unwrap()),
                     "hour" => now += COMMIT_TIMEOUT,
                     "unknown" => retention.record_use("a", &unknown, now),

@@ -7,11 +7,14 @@ use std::path::PathBuf;
 use shoal_compose::{Errors, ServiceBuild, Stack};
 use shoal_proto::v1::BuildSpec;
 
+use super::stack_builds::has_current_builder;
 use super::{base_image_order, image_of};
 use crate::{DeployError, ProjectSource};
 
 /// Maximum size of a build secret, as in BuildKit.
 pub const MAX_SECRET_BYTES: usize = 500 << 10;
+/// Maximum number of tags for which jobs share one build. A list in a request may have 1,000 items.
+const MAX_SHARED_TAGS: usize = 500;
 
 /// Returns whether Docker treats `text` as a remote context (moby,
 /// `builder/remotecontext/urlutil`).
@@ -47,6 +50,8 @@ pub struct Job<C> {
     pub needs: BTreeMap<String, usize>,
     /// The SSH agents to forward, by ID.
     pub ssh: BTreeMap<String, SshSocket>,
+    /// The index of the first job that builds the same image under other tags.
+    pub twin: Option<usize>,
 }
 
 /// The socket of an SSH agent on the client's machine.
@@ -61,7 +66,21 @@ pub struct SshSocket {
 impl<C> Job<C> {
     /// Creates a job that depends on no other job.
     pub fn new(name: String, spec: BuildSpec, contexts: BTreeMap<String, C>) -> Self {
-        Self { name, spec, contexts, needs: BTreeMap::new(), ssh: BTreeMap::new() }
+        Self { name, spec, contexts, needs: BTreeMap::new(), ssh: BTreeMap::new(), twin: None }
+    }
+
+    /// Makes this job also give its image the names and owners of the job `twin`.
+    pub fn add_names(&mut self, twin: &BuildSpec) {
+        let spec = &mut self.spec;
+        for tag in &twin.tags {
+            if !spec.tags.contains(tag) {
+                spec.tags.push(tag.clone());
+            }
+        }
+        spec.owners.extend(twin.owners.iter().cloned());
+        if has_current_builder(spec) {
+            spec.service_tags.extend(twin.tags.first().cloned());
+        }
     }
 }
 
@@ -99,6 +118,7 @@ pub fn jobs<S: ProjectSource>(
         }
     }
     base_image_order::add_dependencies(&mut jobs);
+    find_twins(&mut jobs, &distinct);
 
     // A lone job needs no label.
     if let [job] = &mut jobs[..] {
@@ -128,14 +148,39 @@ fn open_jobs<S: ProjectSource>(
     Ok(jobs)
 }
 
+/// Links each job to the first one that differs only in its tags. `builds` are the jobs' sections.
+fn find_twins<C>(jobs: &mut [Job<C>], builds: &[&ServiceBuild]) {
+    // The index of each job that starts a build, and the number of tags in that build.
+    let mut firsts: Vec<(usize, usize)> = Vec::new();
+    for (number, build) in builds.iter().enumerate() {
+        let own_tags = build.spec.tags.len();
+        let found = firsts.iter_mut().find(|(first, tags)| {
+            *tags + own_tags <= MAX_SHARED_TAGS
+                && jobs[*first].needs == jobs[number].needs
+                && has_same_inputs(builds[*first], build)
+        });
+        match found {
+            Some((first, tags)) => {
+                *tags += own_tags;
+                jobs[number].twin = Some(*first);
+            }
+            None => firsts.push((number, own_tags)),
+        }
+    }
+}
+
 fn is_same(left: &ServiceBuild, right: &ServiceBuild) -> bool {
-    let parts = |build: &ServiceBuild| {
-        let ServiceBuild {
-            spec, context, additional_contexts, dockerfile, secret_files, ssh, ..
-        } = build.clone();
-        (spec, context, additional_contexts, dockerfile, secret_files, ssh)
-    };
-    parts(left) == parts(right)
+    left.spec.tags == right.spec.tags && has_same_inputs(left, right)
+}
+
+fn has_same_inputs(left: &ServiceBuild, right: &ServiceBuild) -> bool {
+    let untagged = |build: &ServiceBuild| BuildSpec { tags: Vec::new(), ..build.spec.clone() };
+    left.context == right.context
+        && left.additional_contexts == right.additional_contexts
+        && left.dockerfile == right.dockerfile
+        && left.secret_files == right.secret_files
+        && left.ssh == right.ssh
+        && untagged(left) == untagged(right)
 }
 
 /// Formats an error and its causes on one line.

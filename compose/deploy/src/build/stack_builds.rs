@@ -43,6 +43,11 @@ pub async fn assign_to_stack(
     Ok(())
 }
 
+/// Returns whether [`assign_to_stack`] has found that no node refuses the newer fields of `build`.
+pub(super) fn has_current_builder(build: &BuildSpec) -> bool {
+    !build.stack.is_empty()
+}
+
 /// The tags that stacks have built on the connected node.
 #[derive(Debug, Default)]
 pub struct BuiltTags(BTreeMap<String, StackBuilds>);

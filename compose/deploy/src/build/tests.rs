@@ -88,9 +88,9 @@ async fn a_job_starts_after_its_base_and_receives_its_digest() {
     let source = MemoryProject::new(FILE);
     let stack = load(&source, None).unwrap();
     let mut jobs = jobs(&source, &stack, &select_builds(&stack, &[], false).unwrap()).unwrap();
-    let start = |_, job: Job<String>, _| async move {
-        let digest = job.contexts.get("base").cloned().unwrap_or(job.name);
-        Ok::<_, ()>(BuildDone { digest, ..BuildDone::default() })
+    let start = |_, twins: Vec<Job<String>>, _| async move {
+        let digest = twins[0].contexts.get("base").unwrap_or(&twins[0].name).clone();
+        Ok::<_, ()>(vec![BuildDone { digest, ..BuildDone::default() }])
     };
     let results = run(&jobs, NonZeroUsize::MIN, start, |_, _| {}).await.unwrap();
     let digests: Vec<_> = results.iter().map(|done| done.digest.as_str()).collect();
@@ -99,4 +99,38 @@ async fn a_job_starts_after_its_base_and_receives_its_digest() {
     jobs[1].needs.insert("web".to_owned(), 0);
     let error = run(&jobs, NonZeroUsize::MAX, start, |_, _| {}).await.unwrap_err();
     assert!(matches!(error, BuildError::Cycle { names } if names == ["web", "base"]));
+}
+
+#[tokio::test]
+async fn identical_sections_share_one_build() {
+    let source = MemoryProject::new(
+        "
+services:
+  web: {build: .}
+  debug: {build: {context: ., args: [DEBUG=1]}}
+  worker: {build: {context: ., tags: ['extra:1']}}
+  other: {build: ./other}
+  tests: {build: {context: ., additional_contexts: {base: service:worker}}}
+",
+    );
+    let stack = load(&source, None).unwrap();
+    let mut jobs = jobs(&source, &stack, &select_builds(&stack, &[], false).unwrap()).unwrap();
+    jobs.iter_mut().for_each(|job| job.spec.stack = "shop".to_owned());
+
+    let mut builds = Vec::new();
+    let start = |_, twins: Vec<Job<String>>, _| {
+        let mut job = twins[0].clone();
+        twins[1..].iter().for_each(|twin| job.add_names(&twin.spec));
+        let digest = job.contexts.get("base").unwrap_or(&job.name).clone();
+        builds.push(job.spec);
+        async move { Ok::<_, ()>(vec![BuildDone { digest, ..BuildDone::default() }; twins.len()]) }
+    };
+    let results = run(&jobs, NonZeroUsize::MIN, start, |_, _| {}).await.unwrap();
+
+    let digests = Vec::from_iter(results.iter().map(|done| done.digest.as_str()));
+    assert_eq!(digests, ["web", "debug", "web", "other", "shop-worker:latest@web"]);
+    assert_eq!(builds.len(), 4);
+    assert_eq!(builds[0].tags, ["shop-web:latest", "shop-worker:latest", "extra:1"]);
+    assert_eq!(builds[0].service_tags, ["shop-worker:latest"]);
+    assert!(builds.iter().all(|build| build.batch != 0 && build.batch == builds[0].batch));
 }

@@ -4,40 +4,38 @@
 //! own, so that an error can name what differs without showing a value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use prost::Message;
 use sha2::{Digest, Sha256};
-use shoal_proto::v1::{BuildSpec, ListedFile};
+use shoal_proto::v1::BuildSpec;
 
 use super::context::Context;
+use super::tree::Listing;
 use crate::build::Job;
 
 /// Hashes by description. See `SourceBuild.parts`.
 pub(super) type Parts = BTreeMap<String, String>;
 
 /// Returns the parts of `job`, whose directory contexts have `files`.
-pub(super) fn hash(job: &Job<Context>, files: &BTreeMap<String, Vec<ListedFile>>) -> Parts {
+pub(super) fn hash(job: &Job<Context>, files: &BTreeMap<String, Arc<Listing>>) -> Parts {
     let mut parts = Parts::new();
+    for (name, context) in &job.contexts {
+        let description = if name.is_empty() { "files".into() } else { format!("context {name}") };
+        let digest: [u8; 32] = match context {
+            Context::Url(url) => Sha256::digest(url).into(),
+            // The image of another service has the stack's name before its digest.
+            Context::Image(image) => {
+                Sha256::digest(image.rsplit('@').next().unwrap_or(image)).into()
+            }
+            Context::Dir { .. } => files.get(name).map_or([0; 32], |listing| listing.digest),
+        };
+        parts.insert(description, hex::encode(digest));
+    }
+
     let mut add = |name: String, value: &[u8]| {
         parts.insert(name, hex::encode(Sha256::digest(value)));
     };
-
-    for (name, context) in &job.contexts {
-        let description = if name.is_empty() { "files".into() } else { format!("context {name}") };
-        match context {
-            Context::Url(url) => add(description, url.as_bytes()),
-            // The image of another service has the stack's name before its digest.
-            Context::Image(image) => {
-                add(description, image.rsplit('@').next().unwrap_or(image).as_bytes());
-            }
-            Context::Dir { .. } => {
-                let listed = files.get(name).into_iter().flatten();
-                let encoded = listed.flat_map(Message::encode_length_delimited_to_vec);
-                add(description, &Vec::from_iter(encoded));
-            }
-        }
-    }
-
     let mut spec = job.spec.clone();
     for (name, value) in std::mem::take(&mut spec.args) {
         add(format!("argument {name}"), value.as_bytes());
@@ -47,7 +45,8 @@ pub(super) fn hash(job: &Job<Context>, files: &BTreeMap<String, Vec<ListedFile>>
     }
     add("Dockerfile".into(), spec.dockerfile.take().unwrap_or_default().as_bytes());
     add("target".into(), std::mem::take(&mut spec.target).as_bytes());
-    let platforms = spec.platforms.drain(..).flat_map(|one| one.encode_length_delimited_to_vec());
+    let platforms = spec.platforms.drain(..);
+    let platforms = platforms.flat_map(|platform| platform.encode_length_delimited_to_vec());
     add("platforms".into(), &Vec::from_iter(platforms));
     if !spec.secrets.is_empty() {
         // Like the build cache, the hash ignores their values.

@@ -8,10 +8,11 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
 
 use prost::Message;
-use sha2::{Digest, Sha256};
+use sha2::Digest;
 use shoal_compose::Stack;
 use shoal_lock::Mutex;
 use shoal_proto::StatusExt as _;
@@ -21,7 +22,7 @@ use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request;
 use shoal_proto::v1::{
     BuildContext, BuildDone, BuildRequest, BuildSpec, CachedFiles, ErrorReason,
-    InspectImageRequest, ListedFile, SourceBuild,
+    InspectImageRequest, SourceBuild,
 };
 use shoal_rpc::client::Client;
 use tokio::sync::mpsc;
@@ -33,7 +34,7 @@ use super::build_log::BuildLog;
 use super::build_node;
 use super::build_parts::{self, Parts};
 use super::context::{self, Context};
-use super::tree::Tree;
+use super::tree::{Listing, Tree};
 use super::{Checkout, LogSink, Promotion};
 use crate::build::stack_builds::tag_for_stack;
 use crate::build::{self, BuildError, BuildPolicy, ContextWriter, Job, ProgressSender};
@@ -59,6 +60,8 @@ struct Builder {
     services: BTreeMap<String, Vec<String>>,
     /// See [`Checkout::build_inputs`].
     inputs: Mutex<BTreeMap<String, SourceBuild>>,
+    /// Whether a predicted build has a context whose files were not exported.
+    lacks_files: AtomicBool,
     log: LogSink,
 }
 
@@ -74,7 +77,7 @@ enum Origin<'a> {
 /// A job with the files of its directory contexts, by context name.
 pub(super) struct ListedJob {
     job: Job<Context>,
-    files: BTreeMap<String, Vec<ListedFile>>,
+    files: BTreeMap<String, Arc<Listing>>,
     /// A hash of the settings and the files. Like the build cache, it ignores secrets.
     pub(super) inputs: String,
     pub(super) parts: Parts,
@@ -93,7 +96,7 @@ pub(super) async fn run(
 
     let mut output = BuildLog::new(Arc::clone(log));
     let start =
-        |index, job, progress| Arc::clone(&builder).build(index, job, node.clone(), progress);
+        |index, twins, progress| Arc::clone(&builder).build(index, twins, node.clone(), progress);
     let show = |index: usize, progress| output.add(&jobs[index].name, progress);
     let built = build::run(&jobs, build::max_parallel(stack)?.min(MAX_PARALLEL), start, show).await;
 
@@ -120,13 +123,34 @@ pub(super) async fn preview(
     let builder = Builder::new(client, checkout, stack, &no_log).await?;
 
     let due = Arc::new(Mutex::new(Vec::new()));
-    let start = |_, job, _| Arc::clone(&builder).predict(job, Arc::clone(&due));
+    let start = |_, twins, _| Arc::clone(&builder).predict_all(twins, Arc::clone(&due));
     let predicted = build::run(&jobs, NonZeroUsize::MIN, start, |_, _| {}).await;
 
     let tags: Vec<String> = jobs.iter().map(tag).collect();
     build::pin(stack, &tags, &predicted.map_err(|error| build_status(error, &tags, checkout))?);
     let due = std::mem::take(&mut *due.lock());
     Ok(due)
+}
+
+/// Returns whether a build of `stack` may need the files of a context of which `checkout` has only
+/// the hashes. Asks no registry.
+pub(super) async fn lacks_files(client: &mut Client, checkout: &Checkout, stack: &Stack) -> bool {
+    if !checkout.tree.has_recalled() {
+        return false;
+    }
+
+    let check = async {
+        let jobs = plan(client, checkout, stack, BuildPolicy::Always).await.ok()?;
+        let no_log: LogSink = Arc::new(|_: &str| {});
+        let builder = Builder::new(client, checkout, stack, &no_log).await.ok()?;
+        let start = |_, twins, _| Arc::clone(&builder).predict_all(twins, Arc::default());
+        build::run(&jobs, NonZeroUsize::MIN, start, |_, _| {}).await.ok()?;
+        Some(builder.lacks_files.load(Ordering::Relaxed))
+    };
+    // The deploy reports an error when it meets it again.
+    let lacks_files = check.await.unwrap_or(true);
+    checkout.tree.reset_limits();
+    lacks_files
 }
 
 /// Returns the jobs for `stack`. A follower has one for each image, because none may keep an earlier one.
@@ -186,24 +210,44 @@ impl Builder {
             tree: Arc::clone(&checkout.tree),
             deployed: deployed.map(|source| source.builds).unwrap_or_default(),
             inputs: Mutex::default(),
+            lacks_files: AtomicBool::default(),
             log: Arc::clone(log),
         }))
     }
 
-    /// Returns the deployed image of `job` if it is up to date. Otherwise, adds the build to `due`.
-    async fn predict(
-        self: Arc<Self>,
-        job: Job<Context>,
-        due: Arc<Mutex<Vec<BuildSpec>>>,
-    ) -> Result<BuildDone, Status> {
-        let tag = tag(&job);
+    async fn list(&self, job: Job<Context>) -> Result<ListedJob, Status> {
         let tree = Arc::clone(&self.tree);
         let listed = spawn_blocking(move || ListedJob::new(&tree, job)).await;
-        let listed = listed.map_err(invalid)?.map_err(invalid)?;
+        listed.map_err(invalid)?.map_err(invalid)
+    }
+
+    async fn predict_all(
+        self: Arc<Self>,
+        twins: Vec<Job<Context>>,
+        due: Arc<Mutex<Vec<BuildSpec>>>,
+    ) -> Result<Vec<BuildDone>, Status> {
+        let mut results = Vec::new();
+        for job in twins {
+            results.push(self.predict(job, &due).await?);
+        }
+        Ok(results)
+    }
+
+    /// Returns the deployed image of `job` if it is up to date. Otherwise, adds the build to `due`.
+    async fn predict(
+        &self,
+        job: Job<Context>,
+        due: &Mutex<Vec<BuildSpec>>,
+    ) -> Result<BuildDone, Status> {
+        let tag = tag(&job);
+        let listed = self.list(job).await?;
         let digest = match self.origin(&tag, &listed).await? {
             Origin::Deployed(digest) => return Ok(BuildDone { digest, ..BuildDone::default() }),
             Origin::Promoted(_, digest) => digest,
-            Origin::Built => UNKNOWN_DIGEST,
+            Origin::Built => {
+                self.lacks_files.fetch_or(listed.lacks_files(), Ordering::Relaxed);
+                UNKNOWN_DIGEST
+            }
         };
 
         due.lock().push(BuildSpec {
@@ -216,43 +260,84 @@ impl Builder {
         Ok(BuildDone { digest: digest.to_owned(), ..BuildDone::default() })
     }
 
+    /// Provides the image of each of `twins`. Those that lack an image share one build.
     async fn build(
         self: Arc<Self>,
         index: usize,
-        job: Job<Context>,
+        twins: Vec<Job<Context>>,
         node: BuildNode,
         progress: ProgressSender,
-    ) -> Result<BuildDone, Status> {
-        let tag = tag(&job);
-        let tree = Arc::clone(&self.tree);
-        let listed = spawn_blocking(move || ListedJob::new(&tree, job)).await;
-        let listed = listed.map_err(invalid)?.map_err(invalid)?;
-        let (inputs, parts) = (listed.inputs.clone(), listed.parts.clone());
-        self.inputs.lock().insert(tag.clone(), SourceBuild { inputs, parts, ..Default::default() });
+    ) -> Result<Vec<BuildDone>, Status> {
+        let mut results = Vec::new();
+        let mut shared: Option<ListedJob> = None;
+        let mut tags = Vec::new();
+        for job in twins {
+            let tag = tag(&job);
+            let listed = self.list(job).await?;
+            let reused = self.reuse(&tag, &listed).await?;
+            if reused.is_none() {
+                tags.push(tag);
+                match &mut shared {
+                    Some(first) => first.job.add_names(&listed.job.spec),
+                    None => shared = Some(listed),
+                }
+            }
+            results.push(reused);
+        }
 
-        match self.origin(&tag, &listed).await? {
+        let built = match shared {
+            Some(listed) => self.build_on(&node, index, listed, &tags, progress).await?,
+            None => BuildDone::default(),
+        };
+        Ok(results.into_iter().map(|reused| reused.unwrap_or_else(|| built.clone())).collect())
+    }
+
+    /// Records the inputs of the image `tag`, and returns the image if it needs no build.
+    async fn reuse(&self, tag: &str, listed: &ListedJob) -> Result<Option<BuildDone>, Status> {
+        let (inputs, parts) = (listed.inputs.clone(), listed.parts.clone());
+        let build = SourceBuild { inputs, parts, ..Default::default() };
+        self.inputs.lock().insert(tag.to_owned(), build);
+
+        let digest = match self.origin(tag, listed).await? {
             Origin::Deployed(digest) => {
                 (self.log)(&format!("Image {tag} is up to date"));
-                return Ok(BuildDone { digest, ..BuildDone::default() });
+                digest
             }
             Origin::Promoted(promotion, digest) => {
                 (self.log)(&format!("Taking {tag} from {}: {digest}", promotion.release.stack));
-                promotion.adopt(&tag, digest).await?;
-                tag_for_stack(&self.client, &self.stack, &tag, digest).await?;
-                return Ok(BuildDone { digest: digest.to_owned(), ..BuildDone::default() });
+                promotion.adopt(tag, digest).await?;
+                tag_for_stack(&self.client, &self.stack, tag, digest).await?;
+                digest.to_owned()
             }
-            Origin::Built => {}
-        }
+            // The next attempt exports the files.
+            Origin::Built if listed.lacks_files() => {
+                return Err(Status::unavailable("its deployed image has just been removed"));
+            }
+            Origin::Built => return Ok(None),
+        };
+        Ok(Some(BuildDone { digest, ..BuildDone::default() }))
+    }
 
-        let (client, location) = build_node::connect(&self.client, &node)?;
-        (self.log)(&format!("Building {tag}{location}"));
+    /// Builds on `node` the image that services use under `tags`.
+    async fn build_on(
+        &self,
+        node: &BuildNode,
+        index: usize,
+        mut listed: ListedJob,
+        tags: &[String],
+        progress: ProgressSender,
+    ) -> Result<BuildDone, Status> {
+        let (client, location) = build_node::connect(&self.client, node)?;
+        (self.log)(&format!("Building {}{location}", tags.join(", ")));
         let platforms = listed.job.spec.platforms.clone();
-        let mut listed = listed;
         let bases = build::PeerBases::pin(&self.client, &client, &mut listed.job).await;
         bases.notes.iter().for_each(|note| (self.log)(note));
+
         let built = self.upload_and_follow(client, index, listed, progress).await;
         let done = built.map_err(|error| bases.explain(error))?;
-        build_node::collect(&self.client, &node, &tag, platforms, &done).await?;
+        for tag in tags {
+            build_node::collect(&self.client, node, tag, platforms.clone(), &done).await?;
+        }
         Ok(done)
     }
 
@@ -334,9 +419,11 @@ impl Builder {
 impl ListedJob {
     pub(super) fn new(tree: &Tree, mut job: Job<Context>) -> io::Result<Self> {
         context::check_fetched(tree, &job)?;
+        // The number differs in each sync, and applies only to contexts that are read in place.
+        job.spec.batch = 0;
 
         let mut files = BTreeMap::new();
-        let mut hasher = Sha256::new();
+        let mut hasher = None;
         let mut list_bytes = 0;
         let tag = tag(&job);
         for (name, context) in &job.contexts {
@@ -344,13 +431,11 @@ impl ListedJob {
                 Context::Url(url) => Source::Url(url.clone()),
                 Context::Image(image) => Source::Image(image.clone()),
                 Context::Dir { path, ignore } => {
-                    let list = context::list(tree, path, ignore)?;
-                    hasher.update(list.len().to_be_bytes());
-                    for file in &list {
-                        hasher.update(file.encode_length_delimited_to_vec());
-                        list_bytes += size_of::<ListedFile>() + file.encoded_len();
-                    }
-                    files.insert(name.clone(), list);
+                    let recalled = context::recall(tree, name, path, ignore);
+                    let listing = recalled.map_or_else(|| tree.list(path, ignore), Ok)?;
+                    hasher = Some(listing.add_to(hasher));
+                    list_bytes += listing.bytes;
+                    files.insert(name.clone(), listing);
                     let repository = shoal_proto::spec::image_name::repository(&tag);
                     Source::Listed(format!("{repository}:{}", path.display()))
                 }
@@ -368,9 +453,13 @@ impl ListedJob {
         }
 
         let settings = BuildSpec { secrets: Vec::new(), stack: String::new(), ..job.spec.clone() };
-        hasher.update(settings.encode_to_vec());
+        let hasher = hasher.unwrap_or_default().chain_update(settings.encode_to_vec());
         let parts = build_parts::hash(&job, &files);
         Ok(Self { job, files, inputs: hex::encode(hasher.finalize()), parts })
+    }
+
+    fn lacks_files(&self) -> bool {
+        self.files.values().any(|listing| listing.is_recalled)
     }
 
     /// Sends the spec, and then each directory's list and the files that the builder lacks.
@@ -384,7 +473,8 @@ impl ListedJob {
         let spec = BuildSpec { for_deploy: true, ..self.job.spec };
         let spec = BuildRequest { request: Some(Request::Spec(spec)) };
         requests.blocking_send(spec).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        for (name, files) in &self.files {
+        for (name, listing) in &self.files {
+            let files = &listing.files;
             let Some(Context::Dir { path, .. }) = self.job.contexts.get(name) else { continue };
             let mut writer = ContextWriter::new(name, requests);
             writer.list(files)?;

@@ -3,16 +3,15 @@
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use shoal_compose::ServiceBuild;
-use shoal_dockerfile::{Ignore, Matches};
-use shoal_proto::v1::{BuildSecret, BuildSpec, ListedFile};
+use shoal_proto::v1::{BuildSecret, BuildSpec};
 
 use super::copied_paths::CopiedPaths;
 use super::source::{MAX_TEXT_BYTES, first_existing, suggest_secret_file};
-use super::tree::{Node, ROOT, Tree, Unfetched};
+use super::tree::{Listing, Node, ROOT, Tree, Unfetched};
 use crate::build::{BuildContext, Job, MAX_SECRET_BYTES, is_supported_cache, is_url};
 use crate::default_files::DOCKERFILES;
 use crate::{absolute, relative};
@@ -109,10 +108,19 @@ fn open_context(tree: &Tree, text: &str) -> io::Result<Context> {
     if is_url(text) {
         return Ok(Context::Url(text.to_owned()));
     }
+
+    // Asking for the directory itself would export all of it, although it may be unchanged.
+    let ignore_file = absolute(text, ".dockerignore");
+    if let Err(error) = tree.resolve(Path::new(&ignore_file))
+        && error.kind() == ErrorKind::Unsupported
+    {
+        return Err(with_path(text)(error));
+    }
+
     let (path, Node::Dir) = tree.find(text).map_err(with_path(text))? else {
         return Err(with_path(text)(ErrorKind::NotADirectory.into()));
     };
-    let ignore = ignore_rules(tree, &absolute(text, ".dockerignore"))?.unwrap_or_default();
+    let ignore = ignore_rules(tree, &ignore_file)?.unwrap_or_default();
     Ok(Context::Dir { path: path.to_owned(), ignore })
 }
 
@@ -146,14 +154,20 @@ pub(super) fn check_fetched(
     let mut checked = Ok(());
     for (context_name, context) in &job.contexts {
         let Context::Dir { path: dir, ignore } = context else { continue };
-        let entries = included(tree, dir, ignore)?;
+        if recall(tree, context_name, dir, ignore).is_some() {
+            continue;
+        }
+        let scan = tree.scan(dir, ignore)?;
         let dockerfile = job.spec.dockerfile.as_deref().filter(|_| context_name.is_empty());
-        let copied = LazyCell::new(|| copied_paths(dockerfile?, &entries));
+        let copied = LazyCell::new(|| copied_paths(dockerfile?, &scan.symlinks));
 
-        for &(name, node) in &entries {
+        for name in &scan.unfetched {
             let path = dir.join(name);
+            let Some(node) = tree.get(&path) else { continue };
             let Some(entry) = tree.unfetched(&path, node)? else { continue };
-            if (*copied).as_ref().is_none_or(|copied| copied.reads(name)) {
+            // The commit's own files are among the build's inputs even if it does not read them.
+            let is_own = matches!(entry, Unfetched::Deferred);
+            if is_own || (*copied).as_ref().is_none_or(|copied| copied.reads(name)) {
                 // The observer must learn of all entries, not only of the first.
                 checked = checked.and(tree.check_fetched(&path, node));
             } else {
@@ -166,52 +180,15 @@ pub(super) fn check_fetched(
     checked.map(|()| unread).map_err(|error| io::Error::other(format!("{error}; {advice}")))
 }
 
-/// Returns what `dockerfile` reads of a context with `entries`, or `None` if that may be anything.
-fn copied_paths(dockerfile: &str, entries: &[(&Path, &Node)]) -> Option<CopiedPaths> {
+/// Returns the hashes that an earlier sync has computed for the unchanged context `name`. They can only
+/// start the hash of a build's inputs, as the main context does.
+pub(super) fn recall(tree: &Tree, name: &str, dir: &Path, rules: &str) -> Option<Arc<Listing>> {
+    name.is_empty().then(|| tree.recall(dir, rules))?
+}
+
+/// Returns what `dockerfile` reads of a context with `symlinks`, or `None` if that may be anything.
+fn copied_paths(dockerfile: &str, symlinks: &[PathBuf]) -> Option<CopiedPaths> {
     let copied = CopiedPaths::parse(dockerfile)?;
-    let mut symlinks = entries.iter().filter(|(_, node)| matches!(node, Node::Symlink(_)));
-    let follows_symlink = symlinks.any(|(name, _)| copied.leads_through(name));
+    let follows_symlink = symlinks.iter().any(|name| copied.leads_through(name));
     (!follows_symlink).then_some(copied)
-}
-
-/// Lists the entries of the context `dir` in the order of [`Tree::walk`]. Each version is a hash of
-/// the mode and the contents.
-pub(super) fn list(tree: &Tree, dir: &Path, rules: &str) -> io::Result<Vec<ListedFile>> {
-    included(tree, dir, rules)?.into_iter().map(|(name, node)| describe(tree, name, node)).collect()
-}
-
-/// Returns the entries of `dir` that the ignore `rules` leave. Secret files are left out, so that
-/// `COPY .` puts none in an image.
-fn included<'a>(
-    tree: &'a Tree,
-    dir: &'a Path,
-    rules: &str,
-) -> io::Result<Vec<(&'a Path, &'a Node)>> {
-    let ignore = Ignore::parse(".dockerignore", rules).map_err(io::Error::other)?;
-    let mut files = Vec::new();
-
-    // An ignored directory is listed only when one of its entries is. Each ancestor therefore
-    // holds its matching rules, and its entry until that has been listed.
-    let mut ancestors: Vec<(Matches, Option<(&Path, &Node)>)> = vec![(Matches::default(), None)];
-    for (name, node) in tree.walk(dir).skip(1) {
-        tree.visit()?;
-        ancestors.truncate(name.components().count());
-        let Some((of_parent, _)) = ancestors.last() else { break };
-        let matches = ignore.matches(&name.to_string_lossy(), of_parent);
-        let is_included = !matches.is_ignored() && !matches!(node, Node::Secret(_));
-        ancestors.push((matches, Some((name, node))));
-        if is_included {
-            files.extend(ancestors.iter_mut().filter_map(|(_, entry)| entry.take()));
-        }
-    }
-    Ok(files)
-}
-
-fn describe(tree: &Tree, name: &Path, node: &Node) -> io::Result<ListedFile> {
-    let path = name.as_os_str().as_bytes().to_vec();
-    Ok(ListedFile {
-        path,
-        version: tree.hash(&node.mode().to_be_bytes(), node)?.to_vec(),
-        is_dir: matches!(node, Node::Dir | Node::Submodule),
-    })
 }

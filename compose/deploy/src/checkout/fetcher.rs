@@ -1,4 +1,4 @@
-//! Fetches the submodules and LFS files that a project uses, and no others.
+//! Gets the parts of a commit, the submodules and the LFS files that a project uses, and no others.
 //!
 //! Loading a project shows which of them it lacks. They are added to the archive, and the project is
 //! loaded again, because an added file can name further ones.
@@ -25,6 +25,10 @@ const MAX_ROUNDS: usize = 64;
 /// Appends to the archive of a commit. An error with the code `Unavailable` is temporary.
 #[tonic::async_trait(?Send)]
 pub trait Fetcher: Send {
+    /// Adds the commit's own files at and below `paths`, which are relative to the repository and need
+    /// not exist. May instead replace the whole archive with all files of the commit.
+    async fn export(&mut self, paths: Vec<PathBuf>) -> Result<(), Status>;
+
     /// Adds the files of the submodule at `path`, which is relative to the repository. An error with
     /// the reason [`ErrorReason::PermissionRequired`] names the grant that the source lacks.
     async fn add_submodule(&mut self, path: &Path) -> Result<(), Status>;
@@ -93,6 +97,17 @@ impl Completer {
             checkout.tree.reset_limits();
         }
 
+        let deferred = required.iter().chain(&optional);
+        let deferred = deferred.filter(|(_, entry)| matches!(entry, Unfetched::Deferred));
+        let paths = deferred.filter_map(|(path, _)| path.strip_prefix(ROOT).ok());
+        let paths = Vec::from_iter(paths.map(Path::to_owned));
+        if !paths.is_empty() {
+            self.start_round()?;
+            // The export may discard the submodules and LFS files.
+            self.attempted.clear();
+            return self.fetcher.export(paths).await.map(|()| true);
+        }
+
         // The required entries come first, so that the others cannot use up the fetch limit.
         required.retain(|path, _| !self.attempted.contains(path));
         optional.retain(|path, _| !self.attempted.contains(path));
@@ -107,12 +122,17 @@ impl Completer {
             return Ok(false);
         }
 
+        self.start_round()?;
+        self.fetch(entries, is_required).await.map(|()| true)
+    }
+
+    fn start_round(&mut self) -> Result<(), Status> {
         self.rounds += 1;
         if self.rounds > MAX_ROUNDS {
             let message = format!("submodules and LFS files have more than {MAX_ROUNDS} levels");
             return Err(Status::invalid_argument(message));
         }
-        self.fetch(entries, is_required).await.map(|()| true)
+        Ok(())
     }
 
     async fn fetch(&mut self, entries: Entries, is_required: bool) -> Result<(), Status> {
@@ -122,7 +142,7 @@ impl Completer {
             match entry {
                 Unfetched::Submodule => self.fetch_submodule(&path, is_required).await?,
                 Unfetched::LfsFile(file) => files.push(file),
-                Unfetched::InvalidPointer => {}
+                Unfetched::Deferred | Unfetched::InvalidPointer => {}
             }
         }
 

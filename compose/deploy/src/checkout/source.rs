@@ -252,7 +252,7 @@ impl ProjectSource for Checkout {
             let content = match node {
                 Node::Dir | Node::Submodule => None,
                 Node::Symlink(target) => Some(Content::Link(target.as_os_str().as_bytes().into())),
-                Node::File { .. } | Node::Secret(_) => {
+                Node::File { .. } | Node::Secret(_) | Node::Deferred => {
                     Some(Content::Data(self.tree.load(node, MAX_TREE_SIZE)?))
                 }
             };
@@ -291,6 +291,7 @@ impl ProjectSource for Checkout {
             for (name, node) in tree.walk(&top) {
                 match (node, node.size()) {
                     (Node::Symlink(target), _) => visit(name, ProjectEntry::Symlink(target))?,
+                    (Node::Deferred, _) => tree.check_fetched(&top.join(name), node)?,
                     (_, Some(size)) => {
                         let digest = Some(tree.hash(&[], node)?);
                         let mut reader = tree.reader(node)?;

@@ -2,6 +2,7 @@
 
 mod encodings;
 mod environments;
+mod exports;
 mod fetches;
 mod settings;
 
@@ -23,7 +24,8 @@ const LFS_POINTER: &str = "version https://git-lfs.github.com/spec/v1\noid sha25
 const BUILT: (&str, &str) = ("deploy/compose.yaml", "services: {web: {build: ../app}}");
 const DOCKERFILE: (&str, &str) = ("app/Dockerfile", "FROM scratch\nCOPY . /");
 
-/// Packs files as Git does. The text `-> TARGET` is a symlink, and `submodule` is a submodule.
+/// Packs files as Git does. The text `-> TARGET` is a symlink, `submodule` is a submodule,
+/// and `deferred` is an entry that has not been exported.
 fn archive(files: &[(&str, &str)]) -> OwnedFd {
     let (mut archive, mut seen) = (tar::Builder::new(Vec::new()), BTreeSet::new());
     for &(path, text) in files {
@@ -38,6 +40,9 @@ fn archive(files: &[(&str, &str)]) -> OwnedFd {
             } else if text == "submodule" {
                 header.set_entry_type(tar::EntryType::Directory);
                 archive.append_data(&mut header, format!("{path}/"), &[][..]).unwrap();
+            } else if text == "deferred" {
+                header.set_entry_type(tar::EntryType::Fifo);
+                archive.append_data(&mut header, path, &[][..]).unwrap();
             } else {
                 header.set_size(text.len() as u64);
                 archive.append_data(&mut header, path, text.as_bytes()).unwrap();
@@ -241,9 +246,14 @@ fn context_has_the_parents_of_included_files_and_no_secret_files() {
     let project = ComposeProject { files: vec![secret("../app/key", "1")], ..Default::default() };
     let files = [BUILT, DOCKERFILE, ("app/out/a/keep", ""), ("app/out/b", ""), ("app.txt", "")];
     let (checkout, ..) = load_with(project, &files).unwrap();
-    let listed = context::list(&checkout.tree, Path::new("/repository/app"), "out\n!out/a/keep");
-    let names = listed.unwrap().into_iter().map(|file| String::from_utf8(file.path).unwrap());
+    let dir = Path::new("/repository/app");
+    let listed = checkout.tree.list(dir, "out\n!out/a/keep").unwrap();
+    let names = listed.files.iter().map(|file| String::from_utf8_lossy(&file.path));
     assert_eq!(names.collect::<Vec<_>>(), ["Dockerfile", "out", "out/a", "out/a/keep"]);
+
+    // The same rules need no second scan, and other rules do not get its result.
+    assert!(Arc::ptr_eq(&listed, &checkout.tree.list(dir, "out\n!out/a/keep").unwrap()));
+    assert_eq!(checkout.tree.list(dir, "out").unwrap().files.len(), 1);
 }
 
 #[test]

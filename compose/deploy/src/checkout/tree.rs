@@ -3,6 +3,8 @@
 
 mod index;
 mod observer;
+mod recall;
+mod scan;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,6 +22,9 @@ use shoal_proto::git_lfs::{LfsFile, LfsObject, MAX_POINTER_BYTES, POINTER_PREFIX
 use shoal_proto::spec::size::in_whole_units;
 
 pub(super) use self::observer::{Observer, Unfetched};
+use self::recall::Recalled;
+pub(super) use self::scan::Listing;
+use self::scan::Scans;
 use crate::project_mounts::HashWriter;
 
 /// The path of the repository's root in a project. It is never accessed.
@@ -35,6 +40,7 @@ const MAX_ENTRIES: u64 = 100_000;
 const MAX_RAISED_ENTRIES: u64 = 500_000;
 /// The cost of visiting an entry, as a number of streamed bytes.
 const VISIT_BYTES: u64 = 4096;
+const NOT_EXPORTED: &str = "a part of the commit that was not exported";
 
 pub(super) enum Node {
     Dir,
@@ -45,6 +51,8 @@ pub(super) enum Node {
     },
     Symlink(PathBuf),
     Submodule,
+    /// A file or directory of the commit that has not been exported yet.
+    Deferred,
     /// A file that is stored with the Git source.
     Secret(Vec<u8>),
 }
@@ -54,7 +62,7 @@ impl Node {
         match self {
             Self::File { is_executable: false, .. } | Self::Secret(_) => 0o644,
             Self::Symlink(_) => 0o777,
-            Self::File { .. } | Self::Dir | Self::Submodule => 0o755,
+            Self::File { .. } | Self::Dir | Self::Submodule | Self::Deferred => 0o755,
         }
     }
 
@@ -63,7 +71,7 @@ impl Node {
         match self {
             Self::File { size, .. } => Some(*size),
             Self::Secret(data) => Some(data.len() as u64),
-            Self::Dir | Self::Symlink(_) | Self::Submodule => None,
+            Self::Dir | Self::Symlink(_) | Self::Submodule | Self::Deferred => None,
         }
     }
 }
@@ -75,6 +83,9 @@ pub(super) struct Tree {
     archive: OwnedFd,
     /// The entries by absolute path. The contents of a directory follow it directly.
     nodes: BTreeMap<PathBuf, Node>,
+    /// For some directories, a text that changes with any of their committed files.
+    versions: BTreeMap<PathBuf, PathBuf>,
+    secret_paths: Vec<PathBuf>,
     /// The modification time of all files, in Unix seconds. As in a checkout, it is the current time:
     /// with the time of an older commit, a compiler would keep its cached output.
     pub(super) mtime: u64,
@@ -85,6 +96,8 @@ pub(super) struct Tree {
     max_streamed: u64,
     /// The results of [`Self::hash`]. A sync needs each for its inputs, its plan and its deploy.
     hashes: Mutex<BTreeMap<HashKey, [u8; 32]>>,
+    scans: Scans,
+    recalled: Recalled,
     observer: Option<Observer>,
 }
 
@@ -97,16 +110,20 @@ impl Tree {
         let max_entries = MAX_ENTRIES.saturating_mul(scale).min(MAX_RAISED_ENTRIES);
         let max_streamed = MAX_STREAMED_BYTES.saturating_mul(scale);
 
-        let nodes = index::read(&archive, max_entries as usize)?;
+        let index::Index { nodes, versions } = index::read(&archive, max_entries as usize)?;
         let mtime = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         Ok(Self {
             archive,
             nodes,
+            versions,
+            secret_paths: Vec::new(),
             mtime,
             loaded: 0.into(),
             streamed: 0.into(),
             max_streamed,
             hashes: Mutex::default(),
+            scans: Scans::default(),
+            recalled: Recalled::default(),
             observer,
         })
     }
@@ -127,8 +144,12 @@ impl Tree {
                 return Err(ErrorKind::NotADirectory.into());
             }
         }
-        match self.nodes.insert(parent.join(name), Node::Secret(data)) {
+        let path = parent.join(name);
+        self.secret_paths.push(path.clone());
+        match self.nodes.insert(path.clone(), Node::Secret(data)) {
             Some(Node::Dir) => Err(ErrorKind::IsADirectory.into()),
+            // It may be a directory.
+            Some(Node::Deferred) => self.check_fetched(&path, &Node::Deferred),
             _ => Ok(()),
         }
     }
@@ -167,6 +188,13 @@ impl Tree {
                 }
                 // This always fails: a path cannot lead into a submodule.
                 Some(node @ Node::Submodule) => self.check_fetched(&current, node)?,
+                // So does this. It asks for as much of the path as is known without resolving it.
+                Some(node @ Node::Deferred) => {
+                    let names = pending.iter().rev().filter(|name| *name != ".");
+                    let mut wanted = current.clone();
+                    wanted.extend(names.take_while(|name| *name != ".."));
+                    self.check_fetched(&wanted, node)?;
+                }
                 _ => {}
             }
         }
@@ -182,6 +210,11 @@ impl Tree {
         Ok((path, node))
     }
 
+    /// Returns the entry at the real path `path`.
+    pub(super) fn get(&self, path: &Path) -> Option<&Node> {
+        self.nodes.get(path)
+    }
+
     /// Returns the entry at the real path `top` and all entries below it, with relative paths.
     pub(super) fn walk<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = (&'a Path, &'a Node)> {
         let after = self.nodes.range::<Path, _>((Bound::Included(top), Bound::Unbounded));
@@ -194,6 +227,7 @@ impl Tree {
         let Some(entry) = self.unfetched(path, node)? else { return Ok(()) };
         let kind = match entry {
             Unfetched::Submodule => "a submodule that was not fetched",
+            Unfetched::Deferred => NOT_EXPORTED,
             Unfetched::LfsFile(_) => "a Git LFS file that was not fetched",
             Unfetched::InvalidPointer => "a Git LFS file whose pointer is not supported",
         };
@@ -209,6 +243,7 @@ impl Tree {
         let mut data = Vec::new();
         match node {
             Node::Submodule => return Ok(Some(Unfetched::Submodule)),
+            Node::Deferred => return Ok(Some(Unfetched::Deferred)),
             Node::File { size, .. } if *size < MAX_POINTER_BYTES => {
                 data.resize(*size as usize, 0);
                 self.reader(node)?.read_exact(&mut data)?;
@@ -256,6 +291,7 @@ impl Tree {
             }
             Node::Secret(data) => Box::new(data.as_slice()),
             Node::Dir | Node::Symlink(_) | Node::Submodule => Box::new(io::empty()),
+            Node::Deferred => return Err(io::Error::other(format!("it has {NOT_EXPORTED}"))),
         })
     }
 
@@ -312,7 +348,7 @@ impl Tree {
             header.set_mtime(mtime);
             header.set_size(node.size().unwrap_or(0));
             header.set_entry_type(match node {
-                Node::File { .. } | Node::Secret(_) => tar::EntryType::Regular,
+                Node::File { .. } | Node::Secret(_) | Node::Deferred => tar::EntryType::Regular,
                 Node::Symlink(_) => tar::EntryType::Symlink,
                 Node::Dir | Node::Submodule => tar::EntryType::Directory,
             });

@@ -110,8 +110,12 @@ pub(in crate::command) async fn build(
         RefCell::new(Display::new(style, jobs.iter().map(|job| job.name.clone()).collect()));
     let mut warnings: Vec<Vec<BuildWarning>> = vec![Vec::new(); jobs.len()];
 
-    let start = |number, job, progress| {
-        run_build(client.clone(), number, job, destination.clone(), progress)
+    let start = |number, mut twins: Vec<Job>, progress| {
+        let count = twins.len();
+        let mut job = twins.remove(0);
+        twins.iter().for_each(|twin| job.add_names(&twin.spec));
+        let build = run_build(client.clone(), number, job, destination.clone(), progress);
+        async move { build.await.map(|done| vec![done; count]) }
     };
     let show = |number: usize, progress: Progress| {
         let mut display = display.borrow_mut();

@@ -29,7 +29,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "context additional_contexts dockerfile dockerfile_name ignore target args labels tags \
          platforms secrets no_cache no_cache_filter pull network extra_hosts cache_from cache_to \
          source_date_epoch shm_size_bytes ulimits limits registry_auths output check ssh for_deploy \
-         stack",
+         stack service_tags batch",
     ),
     ("BuildSsh", "id"),
     ("Canary", "replicas duration"),

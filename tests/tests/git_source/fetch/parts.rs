@@ -1,4 +1,4 @@
-//! Submodules, LFS files and the fetch limit.
+//! Parts of a large commit, submodules, LFS files and the fetch limit.
 
 use shoal_tests::{GitRepository, serial_guard, skip};
 
@@ -73,6 +73,52 @@ fn used_submodules_and_lfs_files_arrive_once_and_within_the_limit() {
         "--grant-rm=submodule=private/lib",
     ]);
     assert_output(sync(agent), 1, "grant submodule=private/lib (credentials for");
+}
+
+#[test]
+fn large_commit_is_exported_only_as_far_as_the_stack_reads_it() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let GitFixture { agent, server, .. } = &GitFixture::start();
+    let shop = server.repository("shop");
+    let services = |keys: &str| {
+        let build = "build: ../app, volumes: ['./site:/www:ro']";
+        format!("services: {{web: {{{SERVICE}, {build}}}, twin: {{{SERVICE}, {build}{keys}}}}}")
+    };
+    let files = [
+        ("deploy/compose.yaml", &*services("")),
+        ("app/Dockerfile", "FROM busybox\nCOPY src /src"),
+        ("app/src/main", "one\n"),
+        ("docs/w*/index", "site\n"),
+        // It is small in the repository, and over the fetch limit in an archive.
+        ("docs/www/huge", &"0".repeat(20 << 20)),
+    ];
+    shop.commit("Start", &files);
+    symlink("../docs/w*", shop.dir.join("deploy/site")).unwrap();
+    let random = format!("head -c 2000000 /dev/urandom > {}/random", shop.dir.display());
+    assert_eq!(server.host.run("sh", &["-c", &random]), "");
+    shop.commit("Grow", &[]);
+
+    let output = deploy(agent, &format!("{}#:deploy", shop.url), &["--fetch-limit=8m"]);
+    assert_output(output, 0, "Building shop-web:latest, shop-twin:latest");
+    let read = |service| agent.must(&["exec", service, "cat", "/src/main", "/www/index"]);
+    assert_eq!(["shop_web", "shop_twin"].map(read), ["one\nsite\n"; 2]);
+
+    shop.commit("Change", &[("app/src/main", "two\n")]);
+    assert_output(sync(agent), 0, "");
+    assert_eq!(["shop_web", "shop_twin"].map(read), ["two\nsite\n"; 2]);
+
+    // The context is unchanged, so only the build for the new argument needs its files.
+    let with_argument = services("").replacen("../app", "{context: ../app, args: [A=1]}", 1);
+    shop.commit("Add an argument", &[("deploy/compose.yaml", &with_argument)]);
+    assert_output(sync(agent), 0, "Building shop-web:latest");
+    assert_eq!(read("shop_web"), "two\nsite\n");
+
+    let with_huge = services(", env_file: ../docs/www/huge");
+    shop.commit("Read more", &[("deploy/compose.yaml", &with_huge)]);
+    assert_output(sync(agent), 1, "--fetch-limit");
 }
 
 #[test]

@@ -42,8 +42,8 @@ pub(in crate::build) struct CopySource {
     pub(in crate::build) path: String,
     /// Whether archives are extracted.
     pub(in crate::build) unpacks: bool,
-    /// Keeps the source's backing storage alive.
-    pub(in crate::build) _storage: Option<OpenContext>,
+    /// The context, if the source is one. Keeps its backing storage alive.
+    pub(in crate::build) storage: Option<OpenContext>,
 }
 
 /// A resolved COPY or ADD instruction.
@@ -299,6 +299,6 @@ pub(in crate::build) fn whole_source(opened: OpenContext) -> CopySource {
         ignore: Arc::default(),
         path: "/".to_owned(),
         unpacks: false,
-        _storage: Some(opened),
+        storage: Some(opened),
     }
 }

@@ -26,6 +26,7 @@ use crate::build::solve::builtin_args;
 use crate::concurrency::cancel::CancelToken;
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, LayerError, decompress, extract_files};
+use crate::oci::digest::Digest;
 use crate::registry::SsrfGuard;
 use crate::store::{Inner, Staging};
 
@@ -70,6 +71,9 @@ pub(in crate::build) struct OpenContext {
     pub(in crate::build) ignore_errors: Option<Errors>,
     /// Whether the context consists of only a Dockerfile.
     pub(in crate::build) is_dockerfile_only: bool,
+    /// Identifies a local directory and its ignore rules within one batch of builds, which need not
+    /// read the same files twice (`BuildSpec.batch`).
+    pub(in crate::build) batch_key: Option<Digest>,
     /// Keeps the context's backing storage alive until dropped.
     _storage: Option<Arc<dyn Any + Send + Sync>>,
 }
@@ -83,6 +87,7 @@ impl OpenContext {
             ignore: Arc::default(),
             ignore_errors: None,
             is_dockerfile_only: false,
+            batch_key: None,
             _storage: None,
         }
     }
@@ -94,6 +99,7 @@ impl OpenContext {
             ignore: Arc::default(),
             ignore_errors: None,
             is_dockerfile_only: false,
+            batch_key: None,
             _storage: storage,
         }
     }
@@ -117,6 +123,8 @@ impl OpenContext {
             None => found.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().next(),
         };
         if let Some((name, text)) = found {
+            self.batch_key =
+                self.batch_key.map(|key| Digest::of(format!("{key}{text}").as_bytes()));
             match Ignore::parse(name, &text) {
                 Ok(ignore) => self.ignore = Arc::new(ignore),
                 Err(errors) => self.ignore_errors = Some(errors),
@@ -138,7 +146,11 @@ pub(in crate::build) async fn open(
 ) -> Result<OpenContext, BuildError> {
     match context {
         Context::Local { path, device, inode, name, written } => {
-            open_local(&path, (device, inode), &name, &written)
+            let opened = open_local(&path, (device, inode), &name, &written)?;
+            // The parent of the descriptor's path identifies the client process.
+            let key = format!("{:?} {} {device} {inode}", path.parent(), spec.batch);
+            let batch_key = (spec.batch != 0).then(|| Digest::of(key.as_bytes()));
+            Ok(OpenContext { batch_key, ..opened })
         }
         // The placeholder only holds the ignore rules.
         Context::OnDemand(_) => Ok(OpenContext::empty()),

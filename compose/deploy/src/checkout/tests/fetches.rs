@@ -38,6 +38,10 @@ impl Server {
 
 #[tonic::async_trait(?Send)]
 impl Fetcher for Server {
+    async fn export(&mut self, paths: Vec<std::path::PathBuf>) -> Result<(), Status> {
+        panic!("the archive already has {paths:?}");
+    }
+
     async fn add_submodule(&mut self, path: &Path) -> Result<(), Status> {
         let (name, text) = match path.to_str().unwrap() {
             "lib" => ("inner", "submodule"),
@@ -83,7 +87,7 @@ async fn complete(compose: &str, dockerfile: &str) -> String {
     let server = Server(archive.try_clone().unwrap().into());
     let mut completer = Completer::new("shop", Box::new(server), Arc::clone(&log));
     let (_waiting, caller) = watch::channel(());
-    let observer = Observer::new(caller, DEFAULT_FETCH_LIMIT);
+    let observer = Observer::new("shop", caller, DEFAULT_FETCH_LIMIT);
 
     let error = loop {
         let settings = StackSource { directory: ROOT.to_owned(), ..StackSource::default() };

@@ -52,7 +52,7 @@ impl<'a> StageBuilder<'a> {
             let from = from.clone();
             let ignore = Arc::clone(&ignore);
             let storage = storage.clone();
-            sources.push(CopySource { from, ignore, path, unpacks: false, _storage: storage });
+            sources.push(CopySource { from, ignore, path, unpacks: false, storage });
         }
 
         let request = self.copy_request(&copy.files, sources, copy.parents, location).await?;
@@ -122,7 +122,7 @@ impl<'a> StageBuilder<'a> {
             let OpenSource { from, ignore, storage, .. } =
                 self.open_source(resolved, location).await?;
             let unpacks = add.unpack.unwrap_or(true);
-            sources.push(CopySource { from, ignore, path, unpacks, _storage: storage });
+            sources.push(CopySource { from, ignore, path, unpacks, storage });
         }
 
         let keeps_parents = false;

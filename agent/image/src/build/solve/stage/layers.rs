@@ -17,6 +17,7 @@ use crate::build::copy::layer::{CopyLayerBuilder, StepOutcome};
 use crate::build::copy::plan::CopyOptions;
 use crate::build::error::{BuildError, CopyError, at};
 use crate::build::progress::StepReporter;
+use crate::build::solve::solver::Solver;
 use crate::build::solve::stage_rootfs::StageRootfs;
 use crate::oci::digest::Digest;
 
@@ -120,7 +121,53 @@ impl<'a> StageBuilder<'a> {
         if let Some(found) = self.find_cached(keys.clone()).await? {
             return Ok(found);
         }
-        self.build_layer(instruction, keys, step, move |builder| builder.copy(&request)).await
+
+        // Another build of the batch may already have read the same files for the same step.
+        let Solver { inflight, shared, .. } = &**self.solver;
+        let key = self.batch_key(instruction, &request, &image);
+        let entry = key.map(|key| inflight.entry(key, self.no_cache, &shared.inflight_steps));
+        let entry = entry.unwrap_or_default();
+        let mut outcome = entry.lock().await;
+        if let Some(done) = outcome.clone() {
+            return Ok(StepOutcome { is_cached: true, ..done });
+        }
+
+        let work = move |builder: CopyLayerBuilder| builder.copy(&request);
+        let done = self.build_layer(instruction, keys, step, work).await?;
+        *outcome = Some(done.clone());
+        Ok(done)
+    }
+
+    /// Identifies a copy from local contexts onto `image` within a batch of builds, without reading
+    /// any file. Returns `None` if the build must do the copy itself.
+    fn batch_key(
+        &self,
+        instruction: &Instruction,
+        request: &CopyRequest,
+        image: &StageRootfs,
+    ) -> Option<Digest> {
+        let spec = &self.solver.spec;
+        // An exported cache needs the key of the files' contents.
+        if request.sources.is_empty() || !spec.cache_to.is_empty() {
+            return None;
+        }
+
+        let mut sources = Vec::new();
+        for source in &request.sources {
+            let context = source.storage.as_ref()?.batch_key.as_ref()?;
+            sources.push(json!([context, source.path, source.unpacks]));
+        }
+        let key = json!({
+            "sources": sources,
+            "instruction": instruction.original,
+            "to": [image.lineage(), image.names()],
+            "at": request.destination,
+            "texts": request.heredocs,
+            "manner": format!("{:?} {:?}", request.options, request.exclude),
+            "epoch": spec.source_date_epoch,
+            "caches": [spec.cache_scope, spec.cache_from],
+        });
+        Some(Digest::of(key.to_string().as_bytes()))
     }
 
     /// Creates a layer builder for a step with the cache `keys`. `operation` is the text that
