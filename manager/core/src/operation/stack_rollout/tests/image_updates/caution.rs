@@ -26,11 +26,13 @@ fn follower_that_requires_approval_updates_only_on_request() {
     {
         let mut site = Site::following(&auto());
         let follow = follows.then(v1::GitFollow::default);
+        let state = v1::GitSourceState::Synced.into();
+        let sync = Some(v1::GitSync { state, ..Default::default() });
         site.cluster.put(store::GitSource {
             id: shoal_proto::GitSourceId::from_bits(1),
             meta: Meta::default(),
             spec: v1::GitSourceSpec { require_approval, ..Default::default() },
-            status: v1::GitSource { stack: "app".to_owned(), follow, ..Default::default() },
+            status: v1::GitSource { stack: "app".to_owned(), follow, sync, ..Default::default() },
             secrets: Default::default(),
             owner: None,
             choices: Default::default(),
