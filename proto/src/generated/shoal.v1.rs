@@ -258,6 +258,10 @@ pub struct RestoreWindow {
     /// Oldest first.
     #[prost(message, repeated, tag = "5")]
     pub intervals: ::prost::alloc::vec::Vec<RestoreInterval>,
+    /// Time after which the verdict or the intervals can change without a commit, because the window
+    /// falls behind or a part of it expires. Unset if they cannot.
+    #[prost(message, optional, tag = "6")]
+    pub valid_for: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for RestoreWindow {
     const NAME: &'static str = "RestoreWindow";
@@ -5902,6 +5906,20 @@ pub enum RemedyKind {
     ApproveCanary = 430,
     /// Look at the notifiers, and add one.
     Notifiers = 440,
+    /// Release a host name or port that a stack has reserved.
+    ReleaseReservation = 441,
+    /// Look at the running operations, and cancel one.
+    CancelOperation = 442,
+    /// Look at the users, and change one.
+    Users = 443,
+    /// Change the data of a config.
+    UpdateConfig = 444,
+    /// Clone a stack.
+    CloneStack = 445,
+    /// Restore a volume from a snapshot.
+    RestoreVolume = 446,
+    /// Look at the revisions of a stack.
+    StackRevisions = 447,
 }
 impl RemedyKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -5954,6 +5972,13 @@ impl RemedyKind {
             Self::SyncSource => "REMEDY_KIND_SYNC_SOURCE",
             Self::ApproveCanary => "REMEDY_KIND_APPROVE_CANARY",
             Self::Notifiers => "REMEDY_KIND_NOTIFIERS",
+            Self::ReleaseReservation => "REMEDY_KIND_RELEASE_RESERVATION",
+            Self::CancelOperation => "REMEDY_KIND_CANCEL_OPERATION",
+            Self::Users => "REMEDY_KIND_USERS",
+            Self::UpdateConfig => "REMEDY_KIND_UPDATE_CONFIG",
+            Self::CloneStack => "REMEDY_KIND_CLONE_STACK",
+            Self::RestoreVolume => "REMEDY_KIND_RESTORE_VOLUME",
+            Self::StackRevisions => "REMEDY_KIND_STACK_REVISIONS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6003,6 +6028,13 @@ impl RemedyKind {
             "REMEDY_KIND_SYNC_SOURCE" => Some(Self::SyncSource),
             "REMEDY_KIND_APPROVE_CANARY" => Some(Self::ApproveCanary),
             "REMEDY_KIND_NOTIFIERS" => Some(Self::Notifiers),
+            "REMEDY_KIND_RELEASE_RESERVATION" => Some(Self::ReleaseReservation),
+            "REMEDY_KIND_CANCEL_OPERATION" => Some(Self::CancelOperation),
+            "REMEDY_KIND_USERS" => Some(Self::Users),
+            "REMEDY_KIND_UPDATE_CONFIG" => Some(Self::UpdateConfig),
+            "REMEDY_KIND_CLONE_STACK" => Some(Self::CloneStack),
+            "REMEDY_KIND_RESTORE_VOLUME" => Some(Self::RestoreVolume),
+            "REMEDY_KIND_STACK_REVISIONS" => Some(Self::StackRevisions),
             _ => None,
         }
     }
@@ -7691,6 +7723,296 @@ crate::grpc::wire_message!(ListAlertsRequest);
 crate::grpc::wire_message!(ListAlertsResponse);
 crate::grpc::wire_message!(ListJobRunsRequest);
 crate::grpc::wire_message!(ListJobRunsResponse);
+/// How a service, stack, task, node or volume is doing. A stack has the state of its most urgent
+/// service.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HealthVerdict {
+    /// The state.
+    #[prost(enumeration = "HealthState", tag = "1")]
+    pub state: i32,
+    /// How urgent the state is.
+    #[prost(enumeration = "HealthLevel", tag = "2")]
+    pub level: i32,
+    /// The state in lowercase words, such as "running" or "crash loop".
+    #[prost(string, tag = "3")]
+    pub label: ::prost::alloc::string::String,
+    /// For a stack or volume, what else matters in a few words, such as "deploying" or "rolled back".
+    #[prost(string, tag = "4")]
+    pub remark: ::prost::alloc::string::String,
+    /// For a service, why its update is held, or that it has continued although requests fail.
+    #[prost(string, tag = "5")]
+    pub trial: ::prost::alloc::string::String,
+    /// For a task that runs, the problems that it has just had. The first that has not expired
+    /// replaces the label, as a warning.
+    #[prost(message, repeated, tag = "6")]
+    pub recent_problems: ::prost::alloc::vec::Vec<RecentProblem>,
+}
+impl ::prost::Name for HealthVerdict {
+    const NAME: &'static str = "HealthVerdict";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.HealthVerdict".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.HealthVerdict".into()
+    }
+}
+/// A problem that has ended, and still deserves attention for a while.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecentProblem {
+    /// The problem in a few words, such as "restarted".
+    #[prost(string, tag = "1")]
+    pub label: ::prost::alloc::string::String,
+    /// When it no longer matters.
+    #[prost(message, optional, tag = "2")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for RecentProblem {
+    const NAME: &'static str = "RecentProblem";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecentProblem".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecentProblem".into()
+    }
+}
+/// The urgency of a HealthVerdict, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HealthLevel {
+    Unspecified = 0,
+    /// Nothing runs, and nothing should.
+    Inactive = 1,
+    /// Everything runs.
+    Good = 2,
+    /// A change is in progress.
+    Changing = 3,
+    /// Needs attention soon.
+    Warning = 4,
+    /// Something does not work.
+    Critical = 5,
+}
+impl HealthLevel {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HEALTH_LEVEL_UNSPECIFIED",
+            Self::Inactive => "HEALTH_LEVEL_INACTIVE",
+            Self::Good => "HEALTH_LEVEL_GOOD",
+            Self::Changing => "HEALTH_LEVEL_CHANGING",
+            Self::Warning => "HEALTH_LEVEL_WARNING",
+            Self::Critical => "HEALTH_LEVEL_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HEALTH_LEVEL_UNSPECIFIED" => Some(Self::Unspecified),
+            "HEALTH_LEVEL_INACTIVE" => Some(Self::Inactive),
+            "HEALTH_LEVEL_GOOD" => Some(Self::Good),
+            "HEALTH_LEVEL_CHANGING" => Some(Self::Changing),
+            "HEALTH_LEVEL_WARNING" => Some(Self::Warning),
+            "HEALTH_LEVEL_CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
+/// The state of a service, stack, task, node or volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HealthState {
+    Unspecified = 0,
+    /// All replicas run.
+    Running = 1,
+    /// Some replicas do not run yet.
+    Starting = 2,
+    /// An update replaces the tasks.
+    Updating = 3,
+    /// An update waits for a canary or for a traffic verdict.
+    UpdateHeld = 4,
+    /// An update or its rollback has stopped halfway.
+    UpdatePaused = 5,
+    /// An update is being undone.
+    RollingBack = 6,
+    /// A user has restarted the service.
+    Restarting = 7,
+    /// A user has stopped the service, and some tasks still run.
+    Stopping = 8,
+    /// A user has stopped the service, or each of its containers.
+    Stopped = 9,
+    /// Some services of the stack are stopped.
+    PartlyStopped = 10,
+    /// The service or stack is being removed.
+    Removing = 11,
+    /// No task is wanted, as after scaling to 0.
+    Idle = 12,
+    /// The tasks have exited as intended.
+    Completed = 13,
+    /// The job waits for its next run.
+    Scheduled = 14,
+    /// The job's schedule is suspended.
+    Suspended = 15,
+    /// An alert is active, and the label names its condition.
+    Alert = 16,
+    /// The problem of an alert has ended. The alert lasts until the service has been healthy for a minute.
+    Recovering = 17,
+    /// A task fails its health check.
+    Unhealthy = 18,
+    /// A task has failed, and has no replacement.
+    Exited = 19,
+    /// The replacement of a failed task does not run yet.
+    Retrying = 20,
+    /// A task has found no node, or a volume has no data yet.
+    Pending = 21,
+    /// A replica is missing because its node is down.
+    Lost = 22,
+    /// The task has failed, or the operation that was to create the volume.
+    Failed = 23,
+    /// The task has failed because the kernel has killed it.
+    OutOfMemory = 24,
+    /// The node, or the task's node, has not connected since the cluster was restored.
+    Unknown = 25,
+    /// A user has paused the task or the node.
+    Paused = 26,
+    /// The task waits for another task.
+    Waiting = 27,
+    /// The node or volume works.
+    Ready = 28,
+    /// The node does not respond.
+    Down = 29,
+    /// The node's host is stopping its containers.
+    ShuttingDown = 30,
+    /// The node's host has shut down, and is expected back.
+    ShutDown = 31,
+    /// The node is drained, and some tasks still run.
+    Draining = 32,
+    /// The node is drained, and runs no task.
+    Drained = 33,
+    /// The node has a condition that keeps new tasks away.
+    Unschedulable = 34,
+    /// The node cannot encrypt its traffic.
+    CannotEncrypt = 35,
+    /// The volume's data was deleted.
+    Deleted = 36,
+    /// The volume's node has left the cluster.
+    NodeRemoved = 37,
+    /// The volume's node is not ready.
+    Unreachable = 38,
+    /// No copy of the mirrored volume may be used yet.
+    Unavailable = 39,
+    /// The filesystem of the mirrored volume is damaged.
+    FilesystemProblem = 40,
+    /// The volume's latest backup has failed.
+    BackupFailed = 41,
+    /// An operation runs on the volume, and the label names it.
+    Busy = 42,
+}
+impl HealthState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HEALTH_STATE_UNSPECIFIED",
+            Self::Running => "HEALTH_STATE_RUNNING",
+            Self::Starting => "HEALTH_STATE_STARTING",
+            Self::Updating => "HEALTH_STATE_UPDATING",
+            Self::UpdateHeld => "HEALTH_STATE_UPDATE_HELD",
+            Self::UpdatePaused => "HEALTH_STATE_UPDATE_PAUSED",
+            Self::RollingBack => "HEALTH_STATE_ROLLING_BACK",
+            Self::Restarting => "HEALTH_STATE_RESTARTING",
+            Self::Stopping => "HEALTH_STATE_STOPPING",
+            Self::Stopped => "HEALTH_STATE_STOPPED",
+            Self::PartlyStopped => "HEALTH_STATE_PARTLY_STOPPED",
+            Self::Removing => "HEALTH_STATE_REMOVING",
+            Self::Idle => "HEALTH_STATE_IDLE",
+            Self::Completed => "HEALTH_STATE_COMPLETED",
+            Self::Scheduled => "HEALTH_STATE_SCHEDULED",
+            Self::Suspended => "HEALTH_STATE_SUSPENDED",
+            Self::Alert => "HEALTH_STATE_ALERT",
+            Self::Recovering => "HEALTH_STATE_RECOVERING",
+            Self::Unhealthy => "HEALTH_STATE_UNHEALTHY",
+            Self::Exited => "HEALTH_STATE_EXITED",
+            Self::Retrying => "HEALTH_STATE_RETRYING",
+            Self::Pending => "HEALTH_STATE_PENDING",
+            Self::Lost => "HEALTH_STATE_LOST",
+            Self::Failed => "HEALTH_STATE_FAILED",
+            Self::OutOfMemory => "HEALTH_STATE_OUT_OF_MEMORY",
+            Self::Unknown => "HEALTH_STATE_UNKNOWN",
+            Self::Paused => "HEALTH_STATE_PAUSED",
+            Self::Waiting => "HEALTH_STATE_WAITING",
+            Self::Ready => "HEALTH_STATE_READY",
+            Self::Down => "HEALTH_STATE_DOWN",
+            Self::ShuttingDown => "HEALTH_STATE_SHUTTING_DOWN",
+            Self::ShutDown => "HEALTH_STATE_SHUT_DOWN",
+            Self::Draining => "HEALTH_STATE_DRAINING",
+            Self::Drained => "HEALTH_STATE_DRAINED",
+            Self::Unschedulable => "HEALTH_STATE_UNSCHEDULABLE",
+            Self::CannotEncrypt => "HEALTH_STATE_CANNOT_ENCRYPT",
+            Self::Deleted => "HEALTH_STATE_DELETED",
+            Self::NodeRemoved => "HEALTH_STATE_NODE_REMOVED",
+            Self::Unreachable => "HEALTH_STATE_UNREACHABLE",
+            Self::Unavailable => "HEALTH_STATE_UNAVAILABLE",
+            Self::FilesystemProblem => "HEALTH_STATE_FILESYSTEM_PROBLEM",
+            Self::BackupFailed => "HEALTH_STATE_BACKUP_FAILED",
+            Self::Busy => "HEALTH_STATE_BUSY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HEALTH_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "HEALTH_STATE_RUNNING" => Some(Self::Running),
+            "HEALTH_STATE_STARTING" => Some(Self::Starting),
+            "HEALTH_STATE_UPDATING" => Some(Self::Updating),
+            "HEALTH_STATE_UPDATE_HELD" => Some(Self::UpdateHeld),
+            "HEALTH_STATE_UPDATE_PAUSED" => Some(Self::UpdatePaused),
+            "HEALTH_STATE_ROLLING_BACK" => Some(Self::RollingBack),
+            "HEALTH_STATE_RESTARTING" => Some(Self::Restarting),
+            "HEALTH_STATE_STOPPING" => Some(Self::Stopping),
+            "HEALTH_STATE_STOPPED" => Some(Self::Stopped),
+            "HEALTH_STATE_PARTLY_STOPPED" => Some(Self::PartlyStopped),
+            "HEALTH_STATE_REMOVING" => Some(Self::Removing),
+            "HEALTH_STATE_IDLE" => Some(Self::Idle),
+            "HEALTH_STATE_COMPLETED" => Some(Self::Completed),
+            "HEALTH_STATE_SCHEDULED" => Some(Self::Scheduled),
+            "HEALTH_STATE_SUSPENDED" => Some(Self::Suspended),
+            "HEALTH_STATE_ALERT" => Some(Self::Alert),
+            "HEALTH_STATE_RECOVERING" => Some(Self::Recovering),
+            "HEALTH_STATE_UNHEALTHY" => Some(Self::Unhealthy),
+            "HEALTH_STATE_EXITED" => Some(Self::Exited),
+            "HEALTH_STATE_RETRYING" => Some(Self::Retrying),
+            "HEALTH_STATE_PENDING" => Some(Self::Pending),
+            "HEALTH_STATE_LOST" => Some(Self::Lost),
+            "HEALTH_STATE_FAILED" => Some(Self::Failed),
+            "HEALTH_STATE_OUT_OF_MEMORY" => Some(Self::OutOfMemory),
+            "HEALTH_STATE_UNKNOWN" => Some(Self::Unknown),
+            "HEALTH_STATE_PAUSED" => Some(Self::Paused),
+            "HEALTH_STATE_WAITING" => Some(Self::Waiting),
+            "HEALTH_STATE_READY" => Some(Self::Ready),
+            "HEALTH_STATE_DOWN" => Some(Self::Down),
+            "HEALTH_STATE_SHUTTING_DOWN" => Some(Self::ShuttingDown),
+            "HEALTH_STATE_SHUT_DOWN" => Some(Self::ShutDown),
+            "HEALTH_STATE_DRAINING" => Some(Self::Draining),
+            "HEALTH_STATE_DRAINED" => Some(Self::Drained),
+            "HEALTH_STATE_UNSCHEDULABLE" => Some(Self::Unschedulable),
+            "HEALTH_STATE_CANNOT_ENCRYPT" => Some(Self::CannotEncrypt),
+            "HEALTH_STATE_DELETED" => Some(Self::Deleted),
+            "HEALTH_STATE_NODE_REMOVED" => Some(Self::NodeRemoved),
+            "HEALTH_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            "HEALTH_STATE_UNAVAILABLE" => Some(Self::Unavailable),
+            "HEALTH_STATE_FILESYSTEM_PROBLEM" => Some(Self::FilesystemProblem),
+            "HEALTH_STATE_BACKUP_FAILED" => Some(Self::BackupFailed),
+            "HEALTH_STATE_BUSY" => Some(Self::Busy),
+            _ => None,
+        }
+    }
+}
 /// A part of a byte stream with a volume's data.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChunk {
@@ -8579,6 +8901,9 @@ pub struct ClusterVolume {
     /// The last few copies that an operation has replaced, oldest first.
     #[prost(message, repeated, tag = "440")]
     pub replacements: ::prost::alloc::vec::Vec<CopyReplacement>,
+    /// How the volume is doing. Set only in responses.
+    #[prost(message, optional, tag = "441")]
+    pub health: ::core::option::Option<HealthVerdict>,
 }
 impl ::prost::Name for ClusterVolume {
     const NAME: &'static str = "ClusterVolume";
@@ -10773,6 +11098,9 @@ pub struct Task {
     /// Filled in by the control API.
     #[prost(uint64, tag = "472")]
     pub revision: u64,
+    /// How the task is doing. Filled in by the control API.
+    #[prost(message, optional, tag = "473")]
+    pub health: ::core::option::Option<HealthVerdict>,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -14887,6 +15215,14 @@ pub struct BuildSpec {
     /// that use a secret or an SSH agent, and its own last build of each tag.
     #[prost(string, tag = "320")]
     pub stack: ::prost::alloc::string::String,
+    /// The tags besides the first that name the images of services, if several services share this
+    /// build. `for_deploy` applies to them as to the first tag.
+    #[prost(string, repeated, tag = "321")]
+    pub service_tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If not 0, the concurrent builds of one client process that have the same number read the files
+    /// of a `directory` context only once. Use a new number whenever the files may have changed.
+    #[prost(uint64, tag = "322")]
+    pub batch: u64,
     /// Builds share cached steps, cache mounts and synced contexts only within one scope. The server
     /// sets this field and the following fields for a deployer.
     #[prost(string, tag = "27")]
@@ -16733,6 +17069,9 @@ pub struct Node {
     /// control API.
     #[prost(bool, optional, tag = "70")]
     pub edge: ::core::option::Option<bool>,
+    /// How the node is doing. Filled in by the control API.
+    #[prost(message, optional, tag = "71")]
+    pub health: ::core::option::Option<HealthVerdict>,
 }
 impl ::prost::Name for Node {
     const NAME: &'static str = "Node";
@@ -19813,191 +20152,6 @@ impl GitSettingKind {
         }
     }
 }
-/// How a service or stack is doing. A stack has the state of its most urgent service.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HealthVerdict {
-    /// The state.
-    #[prost(enumeration = "HealthState", tag = "1")]
-    pub state: i32,
-    /// How urgent the state is.
-    #[prost(enumeration = "HealthLevel", tag = "2")]
-    pub level: i32,
-    /// The state in lowercase words, such as "running" or "crash loop".
-    #[prost(string, tag = "3")]
-    pub label: ::prost::alloc::string::String,
-    /// For a stack, what else matters in a few words, such as "deploying" or "rolled back".
-    #[prost(string, tag = "4")]
-    pub remark: ::prost::alloc::string::String,
-    /// For a service, why its update is held, or that it has continued although requests fail.
-    #[prost(string, tag = "5")]
-    pub trial: ::prost::alloc::string::String,
-}
-impl ::prost::Name for HealthVerdict {
-    const NAME: &'static str = "HealthVerdict";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.HealthVerdict".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.HealthVerdict".into()
-    }
-}
-/// The urgency of a HealthVerdict, in ascending order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum HealthLevel {
-    Unspecified = 0,
-    /// Nothing runs, and nothing should.
-    Inactive = 1,
-    /// Everything runs.
-    Good = 2,
-    /// A change is in progress.
-    Changing = 3,
-    /// Needs attention soon.
-    Warning = 4,
-    /// Something does not work.
-    Critical = 5,
-}
-impl HealthLevel {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "HEALTH_LEVEL_UNSPECIFIED",
-            Self::Inactive => "HEALTH_LEVEL_INACTIVE",
-            Self::Good => "HEALTH_LEVEL_GOOD",
-            Self::Changing => "HEALTH_LEVEL_CHANGING",
-            Self::Warning => "HEALTH_LEVEL_WARNING",
-            Self::Critical => "HEALTH_LEVEL_CRITICAL",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "HEALTH_LEVEL_UNSPECIFIED" => Some(Self::Unspecified),
-            "HEALTH_LEVEL_INACTIVE" => Some(Self::Inactive),
-            "HEALTH_LEVEL_GOOD" => Some(Self::Good),
-            "HEALTH_LEVEL_CHANGING" => Some(Self::Changing),
-            "HEALTH_LEVEL_WARNING" => Some(Self::Warning),
-            "HEALTH_LEVEL_CRITICAL" => Some(Self::Critical),
-            _ => None,
-        }
-    }
-}
-/// The state of a service or stack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum HealthState {
-    Unspecified = 0,
-    /// All replicas run.
-    Running = 1,
-    /// Some replicas do not run yet.
-    Starting = 2,
-    /// An update replaces the tasks.
-    Updating = 3,
-    /// An update waits for a canary or for a traffic verdict.
-    UpdateHeld = 4,
-    /// An update or its rollback has stopped halfway.
-    UpdatePaused = 5,
-    /// An update is being undone.
-    RollingBack = 6,
-    /// A user has restarted the service.
-    Restarting = 7,
-    /// A user has stopped the service, and some tasks still run.
-    Stopping = 8,
-    /// A user has stopped the service, or each of its containers.
-    Stopped = 9,
-    /// Some services of the stack are stopped.
-    PartlyStopped = 10,
-    /// The service or stack is being removed.
-    Removing = 11,
-    /// No task is wanted, as after scaling to 0.
-    Idle = 12,
-    /// The tasks have exited as intended.
-    Completed = 13,
-    /// The job waits for its next run.
-    Scheduled = 14,
-    /// The job's schedule is suspended.
-    Suspended = 15,
-    /// An alert is active, and the label names its condition.
-    Alert = 16,
-    /// The problem of an alert has ended. The alert lasts until the service has been healthy for a minute.
-    Recovering = 17,
-    /// A task fails its health check.
-    Unhealthy = 18,
-    /// A task has failed, and has no replacement.
-    Exited = 19,
-    /// The replacement of a failed task does not run yet.
-    Retrying = 20,
-    /// A task has found no node.
-    Pending = 21,
-    /// A replica is missing because its node is down.
-    Lost = 22,
-}
-impl HealthState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "HEALTH_STATE_UNSPECIFIED",
-            Self::Running => "HEALTH_STATE_RUNNING",
-            Self::Starting => "HEALTH_STATE_STARTING",
-            Self::Updating => "HEALTH_STATE_UPDATING",
-            Self::UpdateHeld => "HEALTH_STATE_UPDATE_HELD",
-            Self::UpdatePaused => "HEALTH_STATE_UPDATE_PAUSED",
-            Self::RollingBack => "HEALTH_STATE_ROLLING_BACK",
-            Self::Restarting => "HEALTH_STATE_RESTARTING",
-            Self::Stopping => "HEALTH_STATE_STOPPING",
-            Self::Stopped => "HEALTH_STATE_STOPPED",
-            Self::PartlyStopped => "HEALTH_STATE_PARTLY_STOPPED",
-            Self::Removing => "HEALTH_STATE_REMOVING",
-            Self::Idle => "HEALTH_STATE_IDLE",
-            Self::Completed => "HEALTH_STATE_COMPLETED",
-            Self::Scheduled => "HEALTH_STATE_SCHEDULED",
-            Self::Suspended => "HEALTH_STATE_SUSPENDED",
-            Self::Alert => "HEALTH_STATE_ALERT",
-            Self::Recovering => "HEALTH_STATE_RECOVERING",
-            Self::Unhealthy => "HEALTH_STATE_UNHEALTHY",
-            Self::Exited => "HEALTH_STATE_EXITED",
-            Self::Retrying => "HEALTH_STATE_RETRYING",
-            Self::Pending => "HEALTH_STATE_PENDING",
-            Self::Lost => "HEALTH_STATE_LOST",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "HEALTH_STATE_UNSPECIFIED" => Some(Self::Unspecified),
-            "HEALTH_STATE_RUNNING" => Some(Self::Running),
-            "HEALTH_STATE_STARTING" => Some(Self::Starting),
-            "HEALTH_STATE_UPDATING" => Some(Self::Updating),
-            "HEALTH_STATE_UPDATE_HELD" => Some(Self::UpdateHeld),
-            "HEALTH_STATE_UPDATE_PAUSED" => Some(Self::UpdatePaused),
-            "HEALTH_STATE_ROLLING_BACK" => Some(Self::RollingBack),
-            "HEALTH_STATE_RESTARTING" => Some(Self::Restarting),
-            "HEALTH_STATE_STOPPING" => Some(Self::Stopping),
-            "HEALTH_STATE_STOPPED" => Some(Self::Stopped),
-            "HEALTH_STATE_PARTLY_STOPPED" => Some(Self::PartlyStopped),
-            "HEALTH_STATE_REMOVING" => Some(Self::Removing),
-            "HEALTH_STATE_IDLE" => Some(Self::Idle),
-            "HEALTH_STATE_COMPLETED" => Some(Self::Completed),
-            "HEALTH_STATE_SCHEDULED" => Some(Self::Scheduled),
-            "HEALTH_STATE_SUSPENDED" => Some(Self::Suspended),
-            "HEALTH_STATE_ALERT" => Some(Self::Alert),
-            "HEALTH_STATE_RECOVERING" => Some(Self::Recovering),
-            "HEALTH_STATE_UNHEALTHY" => Some(Self::Unhealthy),
-            "HEALTH_STATE_EXITED" => Some(Self::Exited),
-            "HEALTH_STATE_RETRYING" => Some(Self::Retrying),
-            "HEALTH_STATE_PENDING" => Some(Self::Pending),
-            "HEALTH_STATE_LOST" => Some(Self::Lost),
-            _ => None,
-        }
-    }
-}
 /// Selects requests. The nodes keep those with status 5xx or a latency above 1 s, and all requests
 /// of routes with `access_log`.
 ///
@@ -22833,6 +22987,9 @@ pub struct DeployStackRequest {
     /// The ticket that Stacks.AdmitStack has returned for this deploy, if any.
     #[prost(string, tag = "261")]
     pub admission_ticket: ::prost::alloc::string::String,
+    /// Leave the services and containers stopped that a user has stopped. A Git sync always does.
+    #[prost(bool, tag = "262")]
+    pub keep_stopped: bool,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -23934,6 +24091,11 @@ pub struct WatchResponse {
     /// Opaque position from which another watch can resume. Set with `synced`.
     #[prost(string, tag = "5")]
     pub resume_token: ::prost::alloc::string::String,
+    /// Methods, such as "ListTokens", whose responses do not depend on the changes since the previous
+    /// synced response of this call. Any other method may be affected. Set with `synced`, if the watch
+    /// has no filter and there are changes.
+    #[prost(string, repeated, tag = "6")]
+    pub unaffected_methods: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for WatchResponse {
     const NAME: &'static str = "WatchResponse";
@@ -23955,7 +24117,8 @@ pub struct WatchEvent {
     /// ID of the object. A new version of a secret or config has a new ID, and the old ID is removed.
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
-    /// Whether the object no longer exists. The client may never have seen it.
+    /// Whether the object no longer exists, or is no longer selected or visible. The client may never
+    /// have seen it.
     #[prost(bool, tag = "3")]
     pub removed: bool,
     /// The object, unless it was removed.
@@ -27536,6 +27699,10 @@ pub struct ListVolumeDirectoryRequest {
     /// List only the names that sort after this name, which is the last of the previous page.
     #[prost(bytes = "vec", tag = "4")]
     pub after: ::prost::alloc::vec::Vec<u8>,
+    /// Maximum number of entries, which is at most 50,000. 0 means 500. Each page costs a scan of the
+    /// whole directory.
+    #[prost(uint32, tag = "5")]
+    pub page_size: u32,
 }
 impl ::prost::Name for ListVolumeDirectoryRequest {
     const NAME: &'static str = "ListVolumeDirectoryRequest";
@@ -27549,7 +27716,7 @@ impl ::prost::Name for ListVolumeDirectoryRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListVolumeDirectoryResponse {
-    /// Up to 500 entries, sorted bytewise by name.
+    /// Sorted bytewise by name. Long names can end a page before `page_size`.
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<VolumeEntry>,
     /// The value of `after` for the next page. Empty on the last page.
@@ -27761,6 +27928,10 @@ pub struct ListVolumesRequest {
     /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
+    /// Shortens the time for which each node is awaited: 10 seconds, or 60 with `sizes`. If it is set,
+    /// even a single node's failure is reported in `node_errors`. A late node has DEADLINE_EXCEEDED.
+    #[prost(message, optional, tag = "3")]
+    pub node_timeout: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for ListVolumesRequest {
     const NAME: &'static str = "ListVolumesRequest";
@@ -38359,6 +38530,9 @@ pub struct ProjectOptions {
     /// a deploy fails with the reason MIRROR_REMOVAL.
     #[prost(bool, tag = "147")]
     pub remove_mirrors: bool,
+    /// Leave the services and containers stopped that a user has stopped.
+    #[prost(bool, tag = "148")]
+    pub keep_stopped: bool,
 }
 impl ::prost::Name for ProjectOptions {
     const NAME: &'static str = "ProjectOptions";

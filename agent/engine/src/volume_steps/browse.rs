@@ -1,7 +1,7 @@
 //! Lists and reads the files of a volume while containers may change them. The kernel confines every
 //! lookup to the volume, and only directories and regular files are ever opened.
 
-use std::collections::BTreeSet;
+use std::collections::BinaryHeap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -9,6 +9,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use prost::Message;
 use rustix::fs::{Dir, FileType, OFlags, ResolveFlags, fstat};
 use rustix::io::Errno;
 use shoal_files::{SafeDir, kind};
@@ -24,7 +25,10 @@ use tokio_util::io::ReaderStream;
 use super::chunks::{self, CHUNK_BYTES, Chunks};
 use super::{StepError, VolumeSteps};
 
-const MAX_ENTRIES: usize = 500;
+const DEFAULT_PAGE_SIZE: usize = 500;
+const MAX_PAGE_SIZE: usize = 50_000;
+/// Keeps a page below gRPC's default limit of 4 MiB for a message.
+const MAX_PAGE_BYTES: usize = 3 << 20;
 /// The last second of the year 9999, where the range of a protobuf timestamp ends.
 const MAX_SECONDS: i64 = 253_402_300_799;
 const CONFINED: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_MAGICLINKS);
@@ -42,12 +46,17 @@ impl VolumeSteps {
         &self,
         request: ListVolumeDirectoryRequest,
     ) -> Result<ListVolumeDirectoryResponse, StepError> {
-        let ListVolumeDirectoryRequest { name, copy_id, path, after } = request;
+        let ListVolumeDirectoryRequest { name, copy_id, path, after, page_size } = request;
+        let page_size = match page_size as usize {
+            0 => DEFAULT_PAGE_SIZE,
+            size => size.min(MAX_PAGE_SIZE),
+        };
         let (root, guard) = self.open_copy(name, copy_id).await?;
         let permit = SCANS.acquire().await;
         shoal_spawn::blocking(move || {
             let _held = (guard, permit);
-            list(&root, relative(&path), &after).map_err(|cause| unreadable(&path, cause))
+            list(&root, relative(&path), &after, page_size)
+                .map_err(|cause| unreadable(&path, cause))
         })
         .await?
     }
@@ -102,31 +111,53 @@ fn open(root: &Path, path: &Path) -> io::Result<(File, u64)> {
 
 /// Returns the page of a directory that follows the name `after`. Keeps only one page of names in
 /// memory.
-fn list(root: &Path, path: &Path, after: &[u8]) -> io::Result<ListVolumeDirectoryResponse> {
+fn list(
+    root: &Path,
+    path: &Path,
+    after: &[u8],
+    page_size: usize,
+) -> io::Result<ListVolumeDirectoryResponse> {
     let root = SafeDir::from_path(root)?;
     let dir = SafeDir::from(root.resolve(path, OFlags::RDONLY | OFlags::DIRECTORY, CONFINED)?);
-    let mut names = BTreeSet::new();
-    let mut has_more = false;
-    for entry in Dir::read_from(&dir)? {
-        let name = entry?.file_name().to_bytes().to_vec();
-        if name.as_slice() > after && !matches!(name.as_slice(), b"." | b"..") {
-            names.insert(name);
+    // One more name shows that another page follows.
+    let names = first_names(&dir, after, page_size + 1)?;
+
+    let mut page = ListVolumeDirectoryResponse::default();
+    let mut bytes = 0;
+    for (index, name) in names.iter().enumerate() {
+        if index == page_size || bytes >= MAX_PAGE_BYTES {
+            page.next.clone_from(&names[index - 1]);
+            break;
         }
-        if names.len() > MAX_ENTRIES {
-            names.pop_last();
-            has_more = true;
-        }
-    }
-    let next = names.last().filter(|_| has_more).cloned().unwrap_or_default();
-    let mut entries = Vec::new();
-    for name in names {
-        match describe(&root, (&dir, path), OsStr::from_bytes(&name)) {
+        let entry = match describe(&root, (&dir, path), OsStr::from_bytes(name)) {
             // The entry was deleted after the scan.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            entry => entries.push(entry?),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            entry => entry?,
+        };
+        bytes += entry.encoded_len();
+        page.entries.push(entry);
+    }
+    Ok(page)
+}
+
+/// Returns the first `count` names in `dir` that sort after `after`, in order.
+fn first_names(dir: &SafeDir, after: &[u8], count: usize) -> io::Result<Vec<Vec<u8>>> {
+    let mut names = BinaryHeap::<Vec<u8>>::new();
+    for entry in Dir::read_from(dir)? {
+        let entry = entry?;
+        let name = entry.file_name().to_bytes();
+        let is_on_later_page =
+            names.len() == count && names.peek().is_some_and(|last| name > last.as_slice());
+        if name <= after || is_on_later_page || matches!(name, b"." | b"..") {
+            continue;
+        }
+
+        names.push(name.to_vec());
+        if names.len() > count {
+            names.pop();
         }
     }
-    Ok(ListVolumeDirectoryResponse { entries, next })
+    Ok(names.into_sorted_vec())
 }
 
 /// Describes the entry `name` of `dir`, which is at `path` below `root`.
@@ -188,9 +219,9 @@ mod tests {
         assert_eq!(open(&root, relative(b"/dir/inside")).unwrap().1, 4);
         for path in ["..", "../secret", "dir/absolute", "dir/up", "dir/up/secret", "dir/fifo"] {
             let path = Path::new(path);
-            assert!(open(&root, path).is_err() && list(&root, path, b"").is_err(), "{path:?}");
+            assert!(open(&root, path).is_err() && list(&root, path, b"", 9).is_err(), "{path:?}");
         }
-        let entries = list(&root, Path::new("dir"), b"").unwrap().entries;
+        let entries = list(&root, Path::new("dir"), b"", 9).unwrap().entries;
         assert_eq!(entries.len(), 5);
         for entry in entries {
             assert_eq!(entry.kind() == VolumeEntryKind::Unreadable, entry.name != b"inside");
@@ -198,14 +229,22 @@ mod tests {
     }
 
     #[test]
-    fn pages_cover_a_large_directory() {
+    fn pages_cover_a_large_directory_within_their_limits() {
         let root = tempfile::tempdir().unwrap();
-        for number in 0..=MAX_ENTRIES {
-            fs::write(root.path().join(format!("{number:03}")), "").unwrap();
+        let names: Vec<_> = (0..1000).map(|number| format!("{number:03}").into_bytes()).collect();
+        for name in &names {
+            symlink("x".repeat(4000), root.path().join(OsStr::from_bytes(name))).unwrap();
         }
-        let first = list(root.path(), relative(b"/"), b"").unwrap();
-        let second = list(root.path(), relative(b""), &first.next).unwrap();
-        assert_eq!((first.entries.len(), second.entries.len()), (MAX_ENTRIES, 1));
-        assert!(second.entries[0].name == b"500" && second.next.is_empty());
+
+        // The last size ends a page by its bytes.
+        for (page_size, expected_pages) in [(333, 4), (500, 2), (MAX_PAGE_SIZE, 2)] {
+            let mut pages = vec![list(root.path(), relative(b"/"), b"", page_size).unwrap()];
+            while let Some(last) = pages.last().filter(|page| !page.next.is_empty()) {
+                pages.push(list(root.path(), relative(b""), &last.next, page_size).unwrap());
+            }
+            let listed = pages.iter().flat_map(|page| &page.entries).map(|entry| &entry.name);
+            assert!(listed.eq(&names), "{page_size}");
+            assert_eq!(pages.len(), expected_pages, "{page_size}");
+        }
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn files(client: &mut Client, args: Files) -> anyhow::Result<Ex
     let (mut node, ExportVolumeRequest { name, copy_id }) =
         locate(client, &args.source.name, args.source.node).await?;
     let path = args.path.unwrap_or_default().into_vec();
-    let mut request = ListVolumeDirectoryRequest { name, copy_id, path, after: Vec::new() };
+    let mut request = ListVolumeDirectoryRequest { name, copy_id, path, ..Default::default() };
     let mut entries = Vec::new();
     loop {
         let page = node.volumes.list_volume_directory(request.clone()).await?.into_inner();
@@ -78,6 +78,8 @@ pub(super) async fn files(client: &mut Client, args: Files) -> anyhow::Result<Ex
             break;
         }
         request.after = page.next;
+        // Each page costs a scan of the directory. The node has its own limit.
+        request.page_size = u32::MAX;
     }
     args.list.print(TABLE, &entries.iter().map(row).collect::<Vec<_>>(), &entries)?;
     Ok(ExitCode::SUCCESS)

@@ -1,1 +1,0 @@
-import{p as o}from"/assets/chunk-DYTZPFXW.js";import"/assets/chunk-KL4BGIT2.js";import"/assets/chunk-LXV7VG5Q.js";import"/assets/chunk-T7GYPTHX.js";import"/assets/chunk-XUMTAYUF.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-A5NRXH6Q.js";import"/assets/chunk-43UELSUJ.js";import"/assets/chunk-PLOHJGVZ.js";import"/assets/chunk-MTKUYUWZ.js";export{o as CommitDialog};
