@@ -105,14 +105,18 @@ pub fn rss_megabytes(pids: &[u32]) -> f64 {
         / 1024.0
 }
 
+/// Returns the largest resident memory that a process has had, in MiB.
+pub fn peak_megabytes(pid: u32) -> f64 {
+    kilobytes(&format!("/proc/{pid}/status"), &["VmHWM:"]) / 1024.0
+}
+
 /// Returns the peak growth of a process's resident memory during `work`, in MiB.
 pub fn growth_megabytes(pid: u32, work: impl FnOnce()) -> f64 {
-    let status = format!("/proc/{pid}/status");
     // Reset the peak RSS (proc_pid_clear_refs(5)).
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
-    let before = kilobytes(&status, &["VmRSS:"]);
+    let before = rss_megabytes(&[pid]);
     work();
-    (kilobytes(&status, &["VmHWM:"]) - before) / 1024.0
+    peak_megabytes(pid) - before
 }
 
 /// Returns the mean private memory of the processes, in KiB.

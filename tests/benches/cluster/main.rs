@@ -14,6 +14,7 @@
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `mirror`: the failover of a mirrored volume, and pgbench compared with plain DRBD. Emulated.
 //! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.
+//! - `backup`: the stall of a database during its backup, and an unchanged backup compared with restic.
 //! - `wal`: the cost of a continuous backup, and a replay compared with PostgreSQL's own recovery.
 //! - `agents`: 50 real agents with 1,000 containers.
 //!
@@ -46,8 +47,8 @@ use swarm::Swarm;
 
 /// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
-/// Maximum number of runs of `retry`, which has no peer.
-const MAX_RETRY_RUNS: usize = 3;
+/// Default number of runs of the parts in which one takes about a minute or more.
+const SLOW_RUNS: usize = 3;
 const TASKS: usize = 6;
 
 fn main() {
@@ -55,45 +56,46 @@ fn main() {
         return;
     }
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
+    let slow_runs = runs.unwrap_or(SLOW_RUNS);
     let runs = runs.unwrap_or(RUNS);
     if is_selected("leader") || is_selected("rollout") {
-        compare_with_swarm(runs);
+        compare_with_swarm(runs, slow_runs);
     }
     if is_selected("application") {
-        application::measure(runs);
+        application::measure(slow_runs);
     }
     if is_selected("pulls") {
         concurrent_pulls::measure();
     }
     if is_selected("ingress") {
-        ingress::measure(runs);
+        ingress::measure(slow_runs);
     }
     if is_selected("hostile") {
-        ingress::measure_attack(runs);
+        ingress::measure_attack(slow_runs);
     }
     if is_selected("retry") {
-        ingress_failover::measure(runs.min(MAX_RETRY_RUNS));
+        ingress_failover::measure(slow_runs);
     }
     if is_selected("address") {
-        floating_address::measure(runs);
+        floating_address::measure(slow_runs);
     }
     if is_selected("dashboard") {
         dashboard::measure();
     }
     if is_selected("git") {
-        git::measure(runs);
+        git::measure(slow_runs);
     }
     if is_selected("move") {
-        volume_move::measure(runs);
+        volume_move::measure(slow_runs);
     }
     if is_selected("mirror") {
-        mirror::measure(runs);
+        mirror::measure(slow_runs);
     }
     if is_selected("migrate") {
-        migration::measure(runs);
+        migration::measure(slow_runs);
     }
     if is_selected("backup") {
-        volume_backup::measure(runs);
+        volume_backup::measure(slow_runs);
     }
     if is_selected("wal") {
         continuous_backup::measure(runs);
@@ -103,13 +105,13 @@ fn main() {
     }
 }
 
-fn compare_with_swarm(runs: usize) {
+fn compare_with_swarm(runs: usize, failovers: usize) {
     let mut report = Report::with_peer(runs, "Docker Swarm");
     let shoal = Shoal::start();
     let mut registry = Registry::new();
     let peer = Swarm::start(&mut registry);
     let (mut own, mut peers) = (FailoverTimes::default(), FailoverTimes::default());
-    for _ in 0..if is_selected("leader") { runs } else { 0 } {
+    for _ in 0..if is_selected("leader") { failovers } else { 0 } {
         shoal.lose_leader(&mut own);
         if let Some(peer) = &peer {
             peer.lose_leader(&mut peers);

@@ -1,5 +1,5 @@
 //! Build benchmarks: many small steps (cold and cached), one changed file in a large context, and
-//! slow commands. Compares with Docker, and with Podman in a separate table.
+//! slow commands. Compares with Docker.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -9,7 +9,6 @@ use std::time::Duration;
 use shoal_tests::bench_stats::{Report, seconds};
 
 use crate::docker::Docker;
-use crate::podman::Podman;
 use crate::shoal::Shoal;
 
 const STEPS: usize = 20;
@@ -19,27 +18,14 @@ const FILES_PER_DIR: usize = 500;
 /// projects rarely have.
 const MIN_FILE_AGE: Duration = Duration::from_secs(3);
 
-/// A function that builds a context directory with the given `--build-arg`.
-type Builder<'a> = &'a dyn Fn(&Path, &str);
-
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     let archive = shoal.import_busybox();
     let contexts = Contexts::write(dir.path());
-    match docker {
-        Some(docker) => {
-            docker.must(&["import", &archive, "busybox"]);
-            let build = |context: &Path, argument: &str| docker.build(context, argument);
-            contexts.measure(report, shoal, "docker", Some(&build));
-        }
-        None => contexts.measure(report, shoal, "docker", None),
+    if let Some(docker) = docker {
+        docker.must(&["import", &archive, "busybox"]);
     }
-    let Some(podman) = Podman::new(shoal.host()) else { return };
-    podman.must(&["import", "-q", &archive, "busybox"]);
-    let build = |context: &Path, argument: &str| podman.build(context, argument);
-    let mut report = Report::with_peer(1, "Podman");
-    contexts.measure(&mut report, shoal, "podman", Some(&build));
-    report.print();
+    contexts.measure(report, shoal, docker);
 }
 
 /// Build context directories.
@@ -76,14 +62,12 @@ impl Contexts {
         Self { small, many, long }
     }
 
-    /// Compares Shoal with the builder called `name`. Build arguments and file contents include
-    /// `name` to avoid cache hits from an earlier comparison.
-    fn measure(&self, report: &mut Report, shoal: &Shoal, name: &str, peer: Option<Builder<'_>>) {
+    fn measure(&self, report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
         let runs = report.runs;
-        let build_args: Vec<String> = (0..runs).map(|arg| format!("TURN={name}-{arg}")).collect();
+        let build_args: Vec<String> = (0..runs).map(|arg| format!("TURN={arg}")).collect();
         let both = |context: &Path, arg: &str| {
             let own = seconds(|| shoal.build(context, arg));
-            (own, peer.map(|build| seconds(|| build(context, arg))))
+            (own, docker.map(|docker| seconds(|| docker.build(context, arg))))
         };
         let mut add = |label: &str, samples: Vec<(f64, Option<f64>)>, target: &str| {
             let (own, peers): (Vec<f64>, Vec<Option<f64>>) = samples.into_iter().unzip();

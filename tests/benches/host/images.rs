@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use shoal_tests::bench_stats::{self, Report};
 use shoal_tests::{Host, Registry};
@@ -11,13 +11,12 @@ use crate::docker::Docker;
 use crate::image;
 use crate::shoal::Shoal;
 
-/// Runs all `images` benchmarks or the selected ones: `unpack`, `pull`, `push` and `others` (pulls
-/// compared with Podman and skopeo).
+/// Runs all `images` benchmarks or the selected ones: `unpack`, `pull` and `push`.
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
-    let parts = ["unpack", "others", "pull", "push"];
-    let [unpack, others, pull, push] =
+    let parts = ["unpack", "pull", "push"];
+    let [unpack, pull, push] =
         parts.map(|part| crate::is_selected("images") || crate::is_selected(part));
-    let is_pulled = others || pull || push;
+    let is_pulled = pull || push;
     if !unpack && !is_pulled {
         return;
     }
@@ -40,9 +39,6 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         registry.serve(docker.host());
     }
     let name = format!("{}/large:latest", registry.address());
-    if others {
-        compare_with_daemonless(report.runs, shoal, &name, megabytes);
-    }
     if pull {
         measure_pulls(report, shoal, docker, &name, megabytes);
     }
@@ -137,54 +133,6 @@ fn measure_pushes(
         }
     }
     report.add(label, own, docker.map(|_| peer), "<= 0.5 x");
-}
-
-/// Compares pulls with the daemonless tools that are installed: Podman, and skopeo with umoci.
-fn compare_with_daemonless(runs: usize, shoal: &Shoal, image: &str, megabytes: u64) {
-    if crate::is_shoal_only() {
-        return;
-    }
-    let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
-    let base = dir.path().display();
-    let podman = format!("podman --storage-driver overlay --root {base}/root --runroot {base}/run");
-    let oci = format!("{base}/oci");
-    for (name, needed, pull, remove) in [
-        (
-            "Podman",
-            &["podman"][..],
-            format!("{podman} pull -q --tls-verify=false {image}"),
-            format!("{podman} rmi -a -f"),
-        ),
-        (
-            "skopeo and umoci",
-            &["skopeo", "umoci"][..],
-            format!(
-                "skopeo copy -q --src-tls-verify=false docker://{image} oci:{oci}:latest && umoci \
-                 unpack --image {oci}:latest {base}/bundle"
-            ),
-            format!("rm -rf {oci} {base}/bundle"),
-        ),
-    ] {
-        if !needed.iter().all(|program| Path::new("/usr/bin").join(program).exists()) {
-            println!("{name}: not installed");
-            continue;
-        }
-        let run = |script: &str| {
-            let mut command = shoal.host().command("sh");
-            let command = command.args(["-c", script]).stdin(Stdio::null()).stdout(Stdio::null());
-            assert!(command.status().unwrap().success(), "{script}");
-        };
-        let (mut own, mut peer) = (Vec::new(), Vec::new());
-        for _ in 0..runs {
-            own.push(seconds(|| shoal.pull(image)));
-            shoal.remove_image(image);
-            peer.push(seconds(|| run(&pull)));
-            run(&remove);
-        }
-        let mut report = Report::with_peer(runs, name);
-        report.add(&format!("pull of {megabytes} MB, s"), own, Some(peer), "<= 0.5 x");
-        report.print();
-    }
 }
 
 /// Compares importing a layer (verify, extract, store and sync) with tar and pigz.

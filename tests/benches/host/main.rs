@@ -1,6 +1,6 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
 //! that module for subsets), `syslog`, `logs`, `metrics`, `health`, `readiness`, `docker-api`,
-//! `docker-build`, `builds` and `written-data`.
+//! `docker-build`, `builds`, `written-data` and `manager-start`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
 //! run. Run with `make bench`.
@@ -15,8 +15,8 @@ mod health;
 mod image;
 mod images;
 mod logs;
+mod manager_start;
 mod metrics;
-mod podman;
 mod readiness;
 mod shoal;
 mod syslog;
@@ -40,7 +40,8 @@ fn main() {
     let runs = runs.unwrap_or(RUNS);
     let shoal = Shoal::start();
     let is_only = |part| std::env::args().skip(1).eq([part]);
-    let is_compared = !["metrics", "readiness", "written-data"].into_iter().any(is_only);
+    let is_compared =
+        !["metrics", "readiness", "written-data", "manager-start"].into_iter().any(is_only);
     let docker = is_compared.then(Docker::start).flatten();
     if let Some(docker) = &docker {
         println!("comparing with docker {}", docker.version());
@@ -81,6 +82,9 @@ fn main() {
     if is_selected("written-data") {
         written_data::measure(&mut report);
     }
+    if is_selected("manager-start") {
+        manager_start::measure(&mut report);
+    }
     report.print();
 }
 
@@ -88,11 +92,6 @@ fn main() {
 fn is_selected(part: &str) -> bool {
     let named: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     named.is_empty() || named.iter().any(|name| name == part)
-}
-
-/// Returns whether comparisons with other tools are disabled.
-fn is_shoal_only() -> bool {
-    std::env::var_os("SHOAL_BENCH_ALONE").is_some()
 }
 
 fn memory_idle(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {

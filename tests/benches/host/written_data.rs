@@ -10,7 +10,7 @@ use shoal_tests::bench_stats::{Report, cpu_seconds, seconds};
 
 const FILES: usize = 1_000_000;
 /// The kernel counts CPU time in ticks of 10 ms, and an idle agent uses few of them.
-const IDLE_PERIOD: Duration = Duration::from_secs(60);
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 /// Time for the agent to finish the work that follows a task's replacement.
 const SETTLE_PERIOD: Duration = Duration::from_secs(5);
 
