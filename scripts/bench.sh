@@ -6,6 +6,7 @@
 # FROM: a Git revision at which to measure the parts whose targets are relative to it, and the parts
 # that are named in the arguments. Its programs and results are kept and reused.
 # SHOAL_BENCH_RUNS: samples per figure. SHOAL_BENCH_ALONE=1: skip Docker and the other peers.
+# SHOAL_BENCH_CASES: comma-separated words that select cases of the part `features`.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -14,6 +15,7 @@ parts="\
 cluster/application A real application
 cluster/rollout Rollouts on three nodes
 cluster/leader Failover
+features Every feature
 host/containers Containers on one node
 host/health Containers on one node
 host/written-data Containers on one node
@@ -31,6 +33,7 @@ network/balance Published ports
 network/services Published ports
 network/names DNS
 network/restart Agent restarts
+host/manager-start Agent restarts
 cluster/ingress HTTP ingress
 cluster/hostile HTTP ingress
 cluster/address HTTP ingress
@@ -55,8 +58,8 @@ rules Components
 commits Components
 placements Components"
 results=$PWD/target/bench
-# Time limit of one part.
-limit=30m
+# Time limit of one part. The emulated mirrors take the longest.
+limit=40m
 
 { read -ra target_parts && read -ra from_parts; } < <(scripts/bench-page.py --target-parts)
 if [ "$*" = targets ]; then set -- "${target_parts[@]}"; else from_parts+=("$@"); fi
@@ -79,16 +82,15 @@ need busybox busybox-static nft nftables ip iproute2 curl curl nsenter util-linu
 need mkfs.ext4 e2fsprogs wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
 ! is_selected cluster/backup || (need restic restic mkfs.btrfs btrfs-progs && need_rclone) ||
     say "cluster/backup lacks its programs"
+! is_selected features || need restic restic git git
 ! is_selected cluster/wal || (need restic restic && examples/images/pack-postgres.sh target/test-images official-18) ||
     say "cluster/wal lacks its programs"
 PATH=$PWD/target/rclone/bin:$PATH
 # Under systemd, these packages would start their daemons.
-peers=()
-! is_selected 'host/images|host/builds' || peers+=(podman podman)
-! is_selected cluster/ingress || peers+=(nginx nginx caddy caddy)
-[ -d /run/systemd/system ] || (need "${peers[@]}") || say "some peers are not available"
-! is_selected 'config|host/logs|host/docker-api|host/docker-build|cluster/ingress|cluster/migrate' || (need_docker_clients) ||
-    say "the current Docker clients and Traefik are not available"
+[ -d /run/systemd/system ] || ! is_selected cluster/ingress || (need nginx nginx caddy caddy) ||
+    say "nginx and Caddy are not available"
+! is_selected 'features|config|host/logs|host/docker-api|host/docker-build|cluster/ingress|cluster/migrate' ||
+    (need_docker_clients) || say "the current Docker clients and Traefik are not available"
 # dockerd needs iptables.
 (need iptables iptables && scripts/bench-docker.sh) || say "Docker is not available"
 docker=$PWD/target/bench-docker/bin
@@ -105,7 +107,7 @@ examples/hello/image.sh >target/test-images/hello.tar
 examples=() benches=()
 for program in $(sed 's|[/ ].*||' <<<"$parts" | sort -u); do
     case $program in
-    host | cluster | network | config) benches+=(--bench "$program") ;;
+    host | cluster | network | features | config) benches+=(--bench "$program") ;;
     *) examples+=(--example "$program") ;;
     esac
 done
@@ -147,7 +149,7 @@ measure() {
 }
 # Whether to measure $part at FROM. Only the parts that drive agents can use other programs.
 is_compared_with_old() {
-    [[ $old && $part =~ ^(host|cluster|network)/ ]] && grep -q "${from_parts[@]/#/-e^}" <<<"$part"
+    [[ $old && $part =~ ^(host/|cluster/|network/|features) ]] && grep -q "${from_parts[@]/#/-e^}" <<<"$part"
 }
 failed=()
 while read -r part section; do
@@ -164,6 +166,7 @@ while read -r part section; do
 done <<<"$parts"
 
 [ $# -gt 0 ] || scripts/bench-page.py "$results"
+! is_selected features || scripts/bench-page.py --features "$results"
 ! is_selected "$(IFS='|' && echo "${target_parts[*]}")" || scripts/bench-page.py --targets "$results"
 [ ${#failed[@]} = 0 ] ||
     fail "some parts failed; repeat them with: scripts/bench.sh ${failed[*]} && scripts/bench-page.py target/bench"

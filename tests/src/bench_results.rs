@@ -47,9 +47,10 @@ impl Figure {
         self
     }
 
-    /// Adds a JSON object with the timeline of one run of Shoal and of each peer, by name.
-    pub fn timelines(mut self, json: &str) -> Self {
-        self.fields.push(format!("\"timelines\": {json}"));
+    /// Adds a JSON object for the page: `timelines` has one run of Shoal and of each peer, by name,
+    /// and `case` has the figure's place in the table of features.
+    pub fn json(mut self, key: &str, json: &str) -> Self {
+        self.fields.push(format!("{key:?}: {json}"));
         self
     }
 

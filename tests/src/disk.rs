@@ -24,7 +24,9 @@ impl Disk {
         Self::with_size(file_system, at, SIZE)
     }
 
-    pub(crate) fn with_size(file_system: &str, at: &Path, bytes: u64) -> Self {
+    /// Works like [`Self::new`], for a disk of `bytes`. Its file is sparse.
+    #[must_use]
+    pub fn with_size(file_system: &str, at: &Path, bytes: u64) -> Self {
         let backing_file = at.with_extension("blocks");
         File::create(&backing_file).unwrap().set_len(bytes).unwrap();
         let mkfs = Command::new(format!("mkfs.{file_system}")).arg(&backing_file).output().unwrap();

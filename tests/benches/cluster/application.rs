@@ -171,7 +171,7 @@ fn record(name: &str, own: &[Timeline], peer: &[Timeline]) {
     let results = |runs: &[Timeline]| runs.iter().map(|run| run.result).collect::<Vec<f64>>();
     let timelines = json!({"Shoal": timeline::median(own), PEER: timeline::median(peer)});
     let figure = Figure::lower("", name, "s").shoal(&results(own)).peer(PEER, &results(peer));
-    figure.timelines(&timelines.to_string()).record();
+    figure.json("timelines", &timelines.to_string()).record();
 }
 
 /// Measures the CPU time of both platforms' processes during the same intervals.
