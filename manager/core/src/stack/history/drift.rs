@@ -31,7 +31,10 @@ pub fn of(store: &Store, stack: &Stack) -> Vec<StackDrift> {
     let Some(last) = store.stack_revisions(stack.id).next_back() else { return Vec::new() };
     let edits = last.edits.entries.iter().filter(|edit| match edit.uploaded {
         true => !last.edits.upload_only,
-        false => is_declared(stack, edit) && !is_kept_scale(store, stack, edit),
+        false => {
+            let is_in_files = is_declared(stack, edit) || is_inactive(stack, edit);
+            is_in_files && !is_kept_scale(store, edit)
+        }
     });
     let edits: Vec<StackEdit> = edits.cloned().collect();
     if edits.is_empty() {
@@ -118,8 +121,9 @@ pub(crate) fn record_deploy(
     let (mut entries, replaced): (Vec<_>, Vec<_>) = current.into_iter().partition(|edit| {
         let follows_upload = is_upload && edit.uploaded;
         let outlasts_failure = cause.after_failure && !edit.uploaded;
-        let stays_orphaned = restored.is_none() && is_orphan(&next, stack, edit);
-        follows_upload || outlasts_failure || stays_orphaned || is_kept_scale(&next, stack, edit)
+        let is_left_alone = is_inactive(stack, edit) || is_orphan(&next, stack, edit);
+        let stays = restored.is_none() && is_left_alone;
+        follows_upload || outlasts_failure || stays || is_kept_scale(&next, edit)
     });
 
     if let Some(restored) = restored {
@@ -209,7 +213,7 @@ pub(crate) fn diverges([before, after]: [&Store; 2], stack: &Stack, service: &st
     let uploaded = false;
     let mut made = edits_between(&old, &new, None, uploaded);
     made.retain(|edit| {
-        let is_kept = is_secret_version(&edit.path) || is_kept_scale(after, stack, edit);
+        let is_kept = is_secret_version(&edit.path) || is_kept_scale(after, edit);
         edit.kind == "service" && is_declared(stack, edit) && !is_kept
     });
 
@@ -294,6 +298,11 @@ fn is_declared(stack: &Stack, edit: &StackEdit) -> bool {
         .any(|spec| spec.name == edit.name)
 }
 
+/// Returns whether `edit` concerns a service that the files have, but the latest deploy has skipped.
+fn is_inactive(stack: &Stack, edit: &StackEdit) -> bool {
+    edit.kind == "service" && stack.spec.inactive.contains(&edit.name)
+}
+
 /// Returns whether `edit` concerns a service that the latest deploy has left alone.
 fn is_orphan(store: &Store, stack: &Stack, edit: &StackEdit) -> bool {
     edit.kind == "service"
@@ -302,10 +311,10 @@ fn is_orphan(store: &Store, stack: &Stack, edit: &StackEdit) -> bool {
 }
 
 /// Returns whether `edit` is a manual scale that deploys keep.
-fn is_kept_scale(store: &Store, stack: &Stack, edit: &StackEdit) -> bool {
-    let omitting = stack.spec.services.iter().filter(|declared| declared.replicas_omitted());
+fn is_kept_scale(store: &Store, edit: &StackEdit) -> bool {
+    let Some(service) = store.service_by_name(&edit.name) else { return false };
     !edit.uploaded
         && edit.path == REPLICAS
-        && omitting.flat_map(|declared| &declared.spec).any(|spec| spec.name == edit.name)
-        && store.service_by_name(&edit.name).and_then(|service| replicas(&service.spec)) > Some(0)
+        && store.declaration(service).is_some_and(|declared| declared.replicas_omitted())
+        && replicas(&service.spec) > Some(0)
 }

@@ -217,6 +217,32 @@ fn replicas_in_the_file_win_and_deleting_them_returns_to_one() {
 }
 
 #[test]
+fn drift_outlasts_an_upload_that_skips_its_service() {
+    let changed: fn(&mut Scene) = |scene| {
+        scene.update("ann", |spec| set_env(spec, "A=1"));
+        scene.scale(3);
+    };
+    let removed: fn(&mut Scene) = |scene| {
+        scene.0.commit(|store, context, changes| {
+            remove_service(store.service_by_name("app_web").unwrap(), context, changes);
+            record_edits(store, Some(&author("ann")), context, changes);
+        });
+    };
+    for change in [changed, removed] {
+        let mut scene = Scene::new();
+        scene.upload("bob", "");
+        change(&mut scene);
+        let drift = scene.drift();
+        assert!(drift.starts_with("ann "), "{drift}");
+
+        let inactive = vec!["app_web".to_owned()];
+        let skipping = StackSpec { inactive, ..stack_spec("app", &["db"]) };
+        assert_eq!(scene.apply(&skipping, "bob", None), "");
+        assert_eq!(scene.drift(), drift);
+    }
+}
+
+#[test]
 fn scale_survives_an_upgrade_and_an_inactive_profile() {
     let mut scene = Scene::new();
     scene.apply(&stack_spec("app", &["web"]), "", None);
