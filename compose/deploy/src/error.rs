@@ -69,6 +69,8 @@ pub enum DeployError {
     Rejected {
         /// The managers' reason, with its source location.
         shown: Box<Diagnostic>,
+        /// The managers' response, with its details.
+        status: Box<tonic::Status>,
     },
     /// A project path could not be copied into its volume.
     #[error("cannot copy {path} to volume {volume}: {reason}; the stack was not changed")]

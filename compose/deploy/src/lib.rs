@@ -22,6 +22,7 @@ pub mod default_files;
 mod encoding_tests;
 mod error;
 mod event;
+mod kept;
 mod known_notices;
 pub mod pin_images;
 mod project;
@@ -36,6 +37,7 @@ pub mod upload;
 
 pub use error::DeployError;
 pub use event::{Event, EventSink, KeepReason, MountNotice};
+pub use kept::Kept;
 pub use known_notices::new_warnings;
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;

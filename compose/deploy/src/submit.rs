@@ -20,7 +20,7 @@ use crate::admission::Admission;
 use crate::known_notices::KnownNotices;
 use crate::pin_images::{ResolvePolicy, pin_stack, pull_private};
 use crate::project_mounts::{self, ResolvedMounts, Step, StepContext};
-use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
+use crate::{CredentialLookup, DeployError, Event, EventSink, Kept, ProjectSource, stored_source};
 
 /// Options for [`deploy`].
 #[derive(Debug, Clone)]
@@ -41,6 +41,8 @@ pub struct DeployOptions {
     pub remove_mirrors: bool,
     /// Whether the services and containers that a user has stopped stay stopped.
     pub keep_stopped: bool,
+    /// The services and configs that stay as they are.
+    pub kept: Kept,
     /// Decisions about mounted files, by path relative to the project directory.
     pub files: shoal_proto::v1::FileChoices,
     /// The choice for volumes that several replicas write to and for which none has been made.
@@ -293,8 +295,11 @@ fn new_request(
     let keep_followed_images = options.resolve != ResolvePolicy::Always
         && state.services.values().any(|service| service.image_update.is_some());
 
+    let mut spec = spec.clone();
+    options.kept.apply(&mut spec);
+
     DeployStackRequest {
-        spec: Some(spec.clone()),
+        spec: Some(spec),
         cutover: options.cutover.clone(),
         rollout: options.rollout,
         secrets: options.secrets.into(),
@@ -356,7 +361,7 @@ fn credentials_by_service(
 pub(crate) fn deploy_error(stack: &Stack, status: Status) -> DeployError {
     let location = shoal_proto::StatusExt::field(&status);
     match location.and_then(|location| stack.diagnostic(&location, status.message())) {
-        Some(shown) => DeployError::Rejected { shown: Box::new(shown) },
+        Some(shown) => DeployError::Rejected { shown: Box::new(shown), status: Box::new(status) },
         None => status.into(),
     }
 }

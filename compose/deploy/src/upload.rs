@@ -16,6 +16,7 @@ use std::sync::Arc;
 use shoal_compose::dotenv::StoredVariables;
 use shoal_compose::{Diagnostic, Stack};
 use shoal_lock::Mutex;
+use shoal_proto::StatusExt;
 use shoal_proto::api::operation::WAIT_KEY;
 use shoal_proto::v1::projects_server::Projects;
 use shoal_proto::v1::{
@@ -32,7 +33,7 @@ use crate::known_notices::KnownNotices;
 use crate::pin_images::ResolvePolicy;
 use crate::stored_source::relative;
 use crate::stored_source::variables::hidden_values;
-use crate::{DeployError, DeployOptions, DeployState, Event};
+use crate::{DeployError, DeployOptions, DeployState, Event, Kept};
 pub(crate) use environment::Environment;
 use limits::Admission;
 use load::{Loaded, Loader};
@@ -99,6 +100,7 @@ impl Projects for ProjectService {
         request: Request<PlanProjectRequest>,
     ) -> Reply<PlanProjectResponse> {
         let mut client = Client::of_caller(&request)?;
+        let kept = Kept::of_call(request.metadata())?;
         let PlanProjectRequest { stack, project, options, reveal } = request.into_inner();
         let mut loader = Loader::new(self, project).await?;
         let notes = Notes::default();
@@ -107,7 +109,7 @@ impl Projects for ProjectService {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
             let options = deploy_options(options, &stack, &state)?;
             let events = |event| notes.add(event);
-            let options = DeployOptions { reveal, ..options };
+            let options = DeployOptions { reveal, kept, ..options };
             let mut plan =
                 crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
             plan.warnings.extend(
@@ -138,6 +140,7 @@ impl Projects for ProjectService {
         let mut client = Client::of_caller(&request)?;
         let caller = request.extensions().get::<Presence>().cloned();
         let has_ticket = request.metadata().contains_key(WAIT_KEY);
+        let kept = Kept::of_call(request.metadata())?;
         let DeployProjectRequest { stack, project, options } = request.into_inner();
         let mut loader = Loader::new(self, project).await?;
 
@@ -153,7 +156,7 @@ impl Projects for ProjectService {
         let Loaded { upload, mut stack, state } =
             loaded.map_err(|error| to_status(&loader, error))?;
 
-        let options = deploy_options(options, &stack, &state)?;
+        let options = DeployOptions { kept, ..deploy_options(options, &stack, &state)? };
         let events = |event| notes.add(event);
         let deployed =
             crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
@@ -205,6 +208,7 @@ pub(crate) fn deploy_options(
         relocate_paths: false,
         remove_mirrors: options.remove_mirrors,
         keep_stopped: options.keep_stopped,
+        kept: Kept::default(),
         files: options.files.clone().unwrap_or_default(),
         volume_replicas: VolumeReplicas::Unspecified,
         send_credentials: false,
@@ -286,12 +290,19 @@ fn error_diagnostics(
         DeployError::InvalidProject { errors } | DeployError::InvalidBuild { errors } => {
             Ok(convert_diagnostics(loader, DiagnosticSeverity::Error, errors.as_slice()))
         }
-        DeployError::Rejected { shown } => {
+        // A diagnostic cannot carry the remedy, which lies outside the project's files.
+        DeployError::Rejected { status, .. } if is_reserved(&status) => Err(*status),
+        DeployError::Rejected { shown, .. } => {
             Ok(convert_diagnostics(loader, DiagnosticSeverity::Error, &[*shown]))
         }
         DeployError::Rpc(status) => Err(status),
         other => Err(Status::failed_precondition(loader.shorten(&other.to_string()))),
     }
+}
+
+/// Returns whether `status` refuses a host name or port that another stack has reserved.
+fn is_reserved(status: &Status) -> bool {
+    status.detail("remedy").is_some_and(|kind| kind == "RELEASE_RESERVATION")
 }
 
 fn to_status(loader: &Loader, error: DeployError) -> Status {

@@ -282,6 +282,7 @@ pub(super) fn deploy_options(info: &GetInfoResponse) -> DeployOptions {
         relocate_paths: false,
         remove_mirrors: false,
         keep_stopped: false,
+        kept: Default::default(),
         files: FileChoices::default(),
         // Under Compose, the replicas of a service share its named volumes.
         volume_replicas: VolumeReplicas::Shared,

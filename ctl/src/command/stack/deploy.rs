@@ -215,6 +215,7 @@ impl Deploy {
             relocate_paths: self.relocate_paths,
             remove_mirrors: self.remove_mirrors,
             keep_stopped: false,
+            kept: Default::default(),
             files: self.choices.files(),
             volume_replicas: self.volume_replicas.choice(),
             send_credentials: self.with_registry_auth,
