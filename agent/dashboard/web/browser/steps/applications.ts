@@ -41,6 +41,20 @@ configs:
   motd: {file: motd.txt}
 `;
 
+const pair = (web: string, worker: string) => `x-base: &base
+  image: busybox
+  command: sleep 3600
+  init: true
+  deploy: {update_config: {monitor: 100ms}, rollback_config: {monitor: 100ms}}
+services:
+  web: {<<: *base, environment: {V: ${web}}, configs: [motd]}
+  worker: {<<: *base, environment: {V: ${worker}}, depends_on: [web]}
+  old: *base
+configs:
+  motd: {content: source}
+`;
+
+const inPair = (service: string, script: string) => ctl("exec", service, "sh", "-c", script);
 const inNotes = (script: string) => ctl("exec", "notes_app.1", "sh", "-c", script);
 
 const ledger = () => `services:
@@ -67,8 +81,8 @@ async function openForm(ui: Dashboard, service: string, button: string) {
   await ui.button(button).click();
 }
 
-async function reviewNewVariable(ui: Dashboard, name: string) {
-  await openForm(ui, "notes_app", "Add variable");
+async function reviewNewVariable(ui: Dashboard, name: string, service = "notes_app") {
+  await openForm(ui, service, "Add variable");
   await ui.field("Name").fill(name);
   await ui.field("Value").fill("1");
   await ui.confirm("Review");
@@ -164,7 +178,7 @@ export const steps: Steps = {
     await ui.field("Remove the variable").check();
     await ui.confirm("Review");
     await deployPlan(ui);
-    assert.equal(await inNotes("cat /motd; printenv MODE || true"), "b\r\nc");
+    assert.equal(await inNotes("cat /motd; echo $MODE"), "b\r\nc");
   },
 
   "a form leaves the other services as they are": async (ui) => {
@@ -219,10 +233,42 @@ export const steps: Steps = {
 
     await ctl("service", "update", "--env-add", "HAND=1", "notes_app");
     await reviewNewVariable(ui, "OTHER");
-    await ui.sees("changed environment.HAND of service notes_app by hand", ui.dialog);
+    await ui.sees("Changed elsewhere: service notes_app (environment.HAND).", ui.dialog);
+    assert.equal(await ui.dialog.getByText("of service notes_app by hand").count(), 1);
     await ui.capture("form-conflict");
     await ui.field("Replace these changes").check();
     await deployPlan(ui);
+
+    // A revision changes two services, and only one is rolled back.
+    await deploy("pair", pair("one", "one"));
+    await deploy("pair", pair("broken", "two"));
+    await ctl("service", "rollback", "pair_web");
+    await reviewNewVariable(ui, "FIRST", "pair_worker");
+    await ui.sees("differences from the source: service pair_web (environment.V).", ui.dialog);
+    await deployPlan(ui);
+    assert.equal(await inPair("pair_web.1", "echo $V"), "one");
+
+    await ctl("config", "update", "pair_motd", writeFile("motd", "by hand"));
+    await ctl("service", "rm", "pair_old");
+    await reviewNewVariable(ui, "SECOND", "pair_worker");
+    await ui.sees(
+      "config pair_motd (data), service pair_old (removed), service pair_web (",
+      ui.dialog,
+    );
+    await ui.capture("form-scope");
+    await deployPlan(ui);
+    assert.equal(await inPair("pair_worker.1", "echo $V $FIRST $SECOND"), "two 1 1");
+    assert.equal(await inPair("pair_web.1", "echo $V $(cat /motd)"), "one by hand");
+    assert.doesNotMatch(await ctl("stack", "services", "pair"), /pair_old/);
+
+    // The source keeps everything, and the editor's deploy of it still warns.
+    await ui.visit("/deploy/pair");
+    await ui.sees("removed service pair_old by hand");
+    await ui.button("Review plan").click();
+    await ui.sees(/undoes a change: .*environment\.V.* of service pair_web by hand/, ui.dialog);
+    await deployPlan(ui);
+    assert.equal(await inPair("pair_web.1", "echo $V $(cat /motd)"), "broken source");
+    await ctl("stack", "rm", "--accept", "lost-source", "pair");
   },
 
   "give a new stack no draft of a removed one, and clear a fixed error": async (ui) => {

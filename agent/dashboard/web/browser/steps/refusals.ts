@@ -5,6 +5,8 @@ import type { Dashboard } from "../dashboard.ts";
 
 const SITE = "services:\n  web:\n    image: busybox\n    deploy: {replicas: 0}\n";
 const ROUTE = "    x-shoal-ingress: moved.localhost:80\n";
+const REFUSAL =
+  /moved\.localhost belongs to stack former, which used it earlier; an admin can release it\. Use Release on the page of former\.$/;
 
 /** Moves a domain to another stack. The first attempt to release it gets no response. */
 export async function releaseDomain(ui: Dashboard) {
@@ -14,10 +16,19 @@ export async function releaseDomain(ui: Dashboard) {
   await ui.field("Stack name").fill("heir");
   await ui.edit(SITE + ROUTE);
   await ui.button("Review plan").click();
-  await ui.sees(/belongs to stack former.* an admin can release it(?! \()/);
+  await ui.sees(REFUSAL);
   await ui.button("Discard changes").click();
 
-  await ui.visit("/stacks/former");
+  await deploy("heir", SITE);
+  await ui.visit("/services/heir_web/settings");
+  await ui.button("Add domain").click();
+  await ui.field("Domain").and(ui.page.getByRole("textbox")).fill("moved.localhost");
+  await ui.field("Container port").fill("80");
+  await ui.button("Review").click();
+  await ui.sees(REFUSAL, ui.dialog);
+  await ui.capture("reserved-domain");
+  await ui.link("Release on the page of former").click();
+
   await ui.page.route("**/ReleaseReservations", (route) => route.abort(), { times: 1 });
   await ui.button("Release").click();
   await ui.dialog.getByRole("button", { name: "Release" }).click();

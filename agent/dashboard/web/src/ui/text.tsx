@@ -1,5 +1,6 @@
 import { type Timestamp, timestampDate } from "@bufbuild/protobuf/wkt";
 import { Link, useLocation } from "wouter-preact";
+import { RemedyKind } from "@/generated";
 import { adviceParts, type Remedy, replaceCommands } from "@/model/advice";
 import { formatRelative, formatTime, shortId } from "@/model/format";
 import { nameOf } from "@/model/objects";
@@ -37,7 +38,10 @@ export function Message({ text: message, remedies = [], shared }: MessageProps) 
   const [location] = useLocation();
   // Only a message with remedies needs to be rendered again when the volumes change.
   const here = remedies.length > 0 ? byName(location) : location;
-  const parts = (shared ? replaceCommands : adviceParts)(message, remedies, here);
+  const usable = remedies.filter(
+    ({ kind }) => kind !== RemedyKind.RELEASE_RESERVATION || isAdmin(),
+  );
+  const parts = (shared ? replaceCommands : adviceParts)(message, usable, here);
   return parts.map(({ text, code, href }) => {
     if (!href) return text ?? <code key={code}>{code}</code>;
     if (href === "/registries" && !isAdmin()) return `${text} (admins only)`;

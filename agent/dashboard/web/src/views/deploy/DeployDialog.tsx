@@ -4,7 +4,7 @@ import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useAction } from "@/api/hooks";
 import { DiffAction, SecretChoice } from "@/generated";
-import { driftTouchedBy } from "@/model/drift";
+import { describeDifferences, replacedDifferences } from "@/model/formScope";
 import { paths } from "@/model/paths";
 import { cluster } from "@/state/cluster";
 import { isStopped } from "@/state/status";
@@ -14,24 +14,22 @@ import { Notice, Notices } from "@/ui/states";
 import { SourceChange } from "@/views/source/Patch";
 import type { Draft } from "./draft";
 import { PlanView } from "./PlanView";
-import { type Planned, planDraft } from "./plan";
+import { keeping, type Planned, planDraft } from "./plan";
 import { showRollout } from "./Rollout";
 
 interface Props {
   planned: Planned;
-  /** Whether a form has made the draft, so that the user expects no other change. */
-  isForm?: boolean;
   onDeployed?: () => void;
   /** Renders content above the plan. `replan` replaces the draft. */
   children?: (draft: Draft, replan: (draft: Draft) => void) => ComponentChildren;
 }
 
 /** Shows a plan, asks the questions that it raises, and deploys it. */
-export function DeployDialog({ planned: initial, isForm, onDeployed, children }: Props) {
+export function DeployDialog({ planned: initial, onDeployed, children }: Props) {
   const [draft, setDraft] = useState(initial.draft);
   const [planned, setPlanned] = useState(initial);
   const planning = useAction();
-  const { plan, conflictingSecrets } = planned;
+  const { plan, conflictingSecrets, kept } = planned;
   const stack = initial.plan?.stack ?? "";
 
   const replan = (changed: Draft) => {
@@ -52,7 +50,7 @@ export function DeployDialog({ planned: initial, isForm, onDeployed, children }:
         project: draft.project,
         options: { ...draft.options, expectedRevision: plan?.revision, rollout },
       },
-      consent,
+      keeping(kept, consent),
     );
     await showRollout(deployed);
     onDeployed?.();
@@ -68,8 +66,8 @@ export function DeployDialog({ planned: initial, isForm, onDeployed, children }:
     .map(({ name }) => name);
   const orphans = initial.plan?.orphanedServices.join(", ");
   const isOutdated = plan !== undefined && plan.revision !== draft.baseRevision;
-  const drift = isForm ? (cluster.stacks.named(stack)?.drift ?? []) : [];
-  const undone = driftTouchedBy(plan?.changes ?? [], drift).map(({ description }) => description);
+  const replaced =
+    draft.form && describeDifferences(replacedDifferences(draft.form, plan?.changes ?? []));
   return (
     <FormDialog
       title={`Plan for ${stack}`}
@@ -94,15 +92,18 @@ export function DeployDialog({ planned: initial, isForm, onDeployed, children }:
           <Checkbox key={plan.revision} label="Deploy it nevertheless" required />
         </Notice>
       )}
-      {undone.length > 0 && (
+      {replaced && (
         <Notice tone="bad" title="This deploy also replaces changes that the source lacks">
-          {undone.map((description) => (
-            <p key={description}>{description}</p>
-          ))}
+          <p>{`Changed elsewhere: ${replaced}.`}</p>
           <p>
             To keep them, first make them in <Link href={paths.editor(stack)}>the editor</Link>.
           </p>
-          <Checkbox key={undone.join()} label="Replace these changes" required />
+          <Checkbox key={replaced} label="Replace these changes" required />
+        </Notice>
+      )}
+      {kept.length > 0 && (
+        <Notice tone="neutral">
+          {`This deploy leaves these differences from the source: ${describeDifferences(kept)}.`}
         </Notice>
       )}
       {cluster.gitSources.named(stack)?.suspension && (

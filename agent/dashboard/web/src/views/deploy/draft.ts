@@ -11,6 +11,7 @@ import {
   type GitSource,
   type SecretChoice,
 } from "@/generated";
+import type { FormBase } from "@/model/formScope";
 import { withFile } from "@/model/source/files";
 import { rebase } from "@/model/source/rebase";
 import { editableProject } from "@/model/source/storedFiles";
@@ -37,6 +38,8 @@ export interface Draft {
     secrets?: SecretChoice;
     keepStopped?: boolean;
   };
+  /** Set if a form has made the draft, so that the user expects no other change. */
+  form?: FormBase;
   /** Set if the project was generated from a template, with passwords for this stack name. */
   template?: { title: string; notes: string[] };
 }

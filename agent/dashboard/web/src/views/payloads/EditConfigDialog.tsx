@@ -59,7 +59,10 @@ export function EditConfigDialog({ name, stack, services }: Props) {
       throw new Error(
         `${name} has changed since you opened it. Copy your edit, and open it again.`,
       );
-    if (path) return reviewEdit(stack, (project) => withFile(project, path, edited));
+    if (path)
+      return reviewEdit(stack, (project) => withFile(project, path, edited), {
+        edits: [name, ...services],
+      });
 
     await api.configs.updateConfig({ config: name, data: new TextEncoder().encode(edited) });
     return `Updated ${name}`;

@@ -13,7 +13,7 @@ import { DeployDialog } from "@/views/deploy/DeployDialog";
 import { activeGitSource, loadDraft } from "@/views/deploy/draft";
 import { planDraft } from "@/views/deploy/plan";
 import { AlternativeField } from "./AlternativeField";
-import { rolledBackSource, withManualScales } from "./base";
+import { differencesFrom, rolledBackSource, withManualScales } from "./base";
 import { CommitDialog } from "./CommitDialog";
 
 /** Stands in for a Git source's variable whose value the API does not return. */
@@ -30,6 +30,8 @@ export async function loadSource(stack: string) {
 
 interface ReviewOptions {
   onDeployed?: () => void;
+  /** The full names of the edited objects, if the edit changes a value that plans hide. */
+  edits?: string[];
   /** Returns the grants that a Git source lacks for the edit. */
   missingGrants?: (git: GitSource) => string[];
 }
@@ -53,7 +55,7 @@ async function reviewEdit(
   stack: string,
   openedRevision: bigint | undefined,
   edit: Edit,
-  { onDeployed, missingGrants }: ReviewOptions,
+  { onDeployed, edits = [], missingGrants }: ReviewOptions,
 ) {
   const draft = await loadSource(stack);
   draft.options.keepStopped = cluster.services.list.some(
@@ -79,13 +81,14 @@ async function reviewEdit(
     );
 
   const baseRevision = openedRevision ?? draft.baseRevision;
-  const planned = await planDraft({ ...draft, baseRevision, baseProject: original, project });
+  const form = { differences: await differencesFrom({ ...draft, project: scaled }), edited: edits };
+  const planned = await planDraft({ ...draft, baseRevision, baseProject: original, project, form });
   const errors = planned.diagnostics.filter(
     ({ severity }) => severity === DiagnosticSeverity.ERROR,
   );
   if (!planned.plan) throw new Error(errors.map(({ message }) => message).join("; "));
   return (
-    <DeployDialog planned={planned} isForm onDeployed={onDeployed}>
+    <DeployDialog planned={planned} onDeployed={onDeployed}>
       {(current, replan) => (
         <>
           {restored && (
