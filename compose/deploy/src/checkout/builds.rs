@@ -138,6 +138,10 @@ pub(super) async fn lacks_files(client: &mut Client, checkout: &Checkout, stack:
     if !checkout.tree.has_recalled() {
         return false;
     }
+    // Only a registry may know whether such a build runs, which changes the inputs of those after it.
+    if stack.builds.iter().any(|build| build.only_missing) {
+        return true;
+    }
 
     let check = async {
         let jobs = plan(client, checkout, stack, BuildPolicy::Always).await.ok()?;
@@ -309,8 +313,9 @@ impl Builder {
                 tag_for_stack(&self.client, &self.stack, tag, digest).await?;
                 digest.to_owned()
             }
-            // The next attempt exports the files.
             Origin::Built if listed.lacks_files() => {
+                // The next attempt then exports the files.
+                self.tree.forget_recalled();
                 return Err(Status::unavailable("its deployed image has just been removed"));
             }
             Origin::Built => return Ok(None),

@@ -68,14 +68,13 @@ fn context_that_is_not_exported_cannot_be_built() {
     assert!(error.contains("app/src is a part of the commit that was not exported"), "{error}");
 }
 
-/// Loads a project that builds `app`, whose `src` has `text`. Returns the build's inputs, unless the
-/// context must be exported first.
-fn build_inputs(
+/// Loads a project that builds `app`, whose `src` has `text`.
+fn load_version(
     observer: &Observer,
     version: &str,
     text: &str,
     secrets: &[&str],
-) -> Option<String> {
+) -> (Checkout, Stack) {
     let mut versioned = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::Directory);
@@ -89,8 +88,17 @@ fn build_inputs(
     let settings =
         StackSource { directory: absolute(ROOT, "deploy"), project, ..Default::default() };
     let additions = Additions::default();
-    let (checkout, stack) =
-        Checkout::parse("shop", settings, &additions, files, Some(observer.clone())).unwrap();
+    Checkout::parse("shop", settings, &additions, files, Some(observer.clone())).unwrap()
+}
+
+/// Returns the inputs of the build of [`load_version`], unless the context must be exported first.
+fn build_inputs(
+    observer: &Observer,
+    version: &str,
+    text: &str,
+    secrets: &[&str],
+) -> Option<String> {
+    let (checkout, stack) = load_version(observer, version, text, secrets);
     let job = context::open_job(&checkout.tree, &stack.builds[0]).unwrap();
     ListedJob::new(&checkout.tree, job).ok().map(|listed| listed.inputs)
 }
@@ -109,4 +117,18 @@ fn only_an_unchanged_context_needs_no_export() {
     assert_eq!(build_inputs(&other, "1", "deferred", &[]), None);
     own.require_contexts();
     assert_eq!(build_inputs(&own, "1", "deferred", &[]), None);
+}
+
+#[test]
+fn context_is_exported_after_a_build_has_lacked_its_files() {
+    let (_waiting, caller) = watch::channel(());
+    let observer = Observer::new("forgetful", caller, DEFAULT_FETCH_LIMIT);
+    assert!(build_inputs(&observer, "1", "one", &[]).is_some());
+
+    let (checkout, stack) = load_version(&observer, "1", "deferred", &[]);
+    let job = context::open_job(&checkout.tree, &stack.builds[0]).unwrap();
+    ListedJob::new(&checkout.tree, job).unwrap();
+    checkout.tree.forget_recalled();
+
+    assert_eq!(build_inputs(&observer, "1", "deferred", &[]), None);
 }

@@ -41,6 +41,12 @@ impl Tree {
         self.recalled.lock().values().any(Option::is_some)
     }
 
+    /// Keeps later syncs from recalling the contexts that this one has recalled.
+    pub(in crate::checkout) fn forget_recalled(&self) {
+        let recalled = self.recalled.lock();
+        KNOWN.lock().retain(|key, _| !recalled.contains_key(key));
+    }
+
     /// Keeps the hashes of `listing`, which must lack no contents.
     pub(super) fn remember(&self, dir: &Path, rules: &str, listing: &Listing) {
         let Some((key, version)) = self.identify(dir, rules) else { return };
