@@ -17,6 +17,7 @@ use crate::build::copy::layer::{CopyLayerBuilder, StepOutcome};
 use crate::build::copy::plan::CopyOptions;
 use crate::build::error::{BuildError, CopyError, at};
 use crate::build::progress::StepReporter;
+use crate::build::solve::builtin_args::uses_inline_cache;
 use crate::build::solve::solver::Solver;
 use crate::build::solve::stage_rootfs::StageRootfs;
 use crate::oci::digest::Digest;
@@ -148,7 +149,8 @@ impl<'a> StageBuilder<'a> {
     ) -> Option<Digest> {
         let spec = &self.solver.spec;
         // An exported cache needs the key of the files' contents.
-        if request.sources.is_empty() || !spec.cache_to.is_empty() {
+        let exports_cache = !spec.cache_to.is_empty() || uses_inline_cache(spec);
+        if request.sources.is_empty() || exports_cache {
             return None;
         }
 
