@@ -155,7 +155,16 @@ impl Remove {
             }
             Ok(())
         });
-        self.timeout.limit(until_interrupted(finished)).await
+        let code = self.timeout.limit(until_interrupted(finished)).await;
+
+        let is_complete = code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
+        if self.volumes && !is_complete {
+            output::note(
+                "warning: stacks that were still stopping keep their volumes; list them with \
+                 \"ctl volume ls --all-nodes\"",
+            );
+        }
+        code
     }
 
     /// Returns the consent that the flags give.
