@@ -161,7 +161,15 @@ impl Affected<'_> {
                 let node = alert.subject.id.parse().ok().and_then(|id| store.node(id));
                 self.subjects.extend(node.and_then(|node| Subject::from_key(Key::Node(node.id))));
             }
-            Object::Task(_) | Object::Revision(_) => self.add_references(object),
+            Object::Task(_) => self.add_references(object),
+            Object::Revision(revision) => {
+                self.add_references(object);
+                // A task shows the latest revision that has its settings, such as a rollback.
+                let tasks = store.service_tasks(revision.id.service);
+                let shown = tasks.filter(|task| task.spec_version == revision.spec_version);
+                self.subjects
+                    .extend(shown.filter_map(|task| Subject::from_key(Key::Task(task.id))));
+            }
             Object::Service(service) => {
                 self.add_references(object);
                 // During an update, a service also uses the payloads of its earlier revisions.

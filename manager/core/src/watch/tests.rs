@@ -11,7 +11,9 @@ use shoal_proto::{AlertId, VolumeId};
 use super::*;
 use crate::access::StackScope;
 use crate::secrets_configs::{self, PayloadUpdate};
-use crate::store::{Alert, Change, Changes, Event, Meta, Network, Service, Volume};
+use crate::store::{
+    Alert, Change, Changes, Event, Meta, Network, Revision, RevisionId, Service, Volume,
+};
 use crate::testing::{
     Cluster, GIB, network, node, placed, service, spec_of, stack, task, task_spec_of,
 };
@@ -88,6 +90,20 @@ fn life_cycle() -> Timeline {
     timeline.apply(report(TaskState::Starting));
     timeline.apply(report(TaskState::Running));
     timeline.put(node(2));
+    let restored = Revision {
+        id: RevisionId { service: web.id, number: 9 },
+        meta: Meta::default(),
+        spec: web.spec.clone(),
+        spec_version: replica.spec_version,
+        origin: String::new(),
+        restored: Some(1),
+        failed: false,
+        has_new_ports: false,
+        user: String::new(),
+        stack_revision: None,
+    };
+    timeline.put(restored.clone());
+    timeline.delete(Key::Revision(restored.id));
     let mut down = node(1);
     down.status.set_state(NodeState::Down);
     timeline.put(down);
