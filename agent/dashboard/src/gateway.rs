@@ -60,7 +60,7 @@ fn grpc_request(head: Parts, body: Body) -> Result<http::Request<Body>, Status> 
         .header(header::TE, "trailers")
         // An older leader must refuse an option such as "keep the secrets", not ignore it.
         .header(PROTOCOL_KEY, PROTOCOL_VERSION);
-    for key in [TARGET_NODE_KEY, ACCEPT_KEY, WAIT_KEY, "shoal-keep", "shoal-read", "grpc-timeout"] {
+    for key in [TARGET_NODE_KEY, ACCEPT_KEY, WAIT_KEY, "shoal-read", "grpc-timeout"] {
         if let Some(value) = head.headers.get(key) {
             builder = builder.header(key, value);
         }

@@ -2,12 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::v1::{PayloadKind, StackSpec};
-use tonic::Status;
-use tonic::metadata::MetadataMap;
-
-/// The metadata of an upload that lists its [`Kept`] objects, as `service/NAME,config/NAME`.
-const KEEP_KEY: &str = "shoal-keep";
+use shoal_proto::v1::{PayloadKind, ProjectOptions, StackSpec};
 
 /// The objects that a deploy does not change, by full name. The stored source still has them.
 #[derive(Debug, Clone, Default)]
@@ -17,26 +12,12 @@ pub struct Kept {
 }
 
 impl Kept {
-    /// Reads the objects that a call lists.
-    pub(crate) fn of_call(metadata: &MetadataMap) -> Result<Self, Status> {
-        let invalid = || {
-            Status::invalid_argument(format!(
-                "invalid {KEEP_KEY}: expected service/NAME or config/NAME, separated by commas"
-            ))
-        };
-
-        let mut kept = Self::default();
-        for value in metadata.get_all(KEEP_KEY) {
-            let list = value.to_str().map_err(|_| invalid())?;
-            for entry in list.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
-                match entry.split_once('/') {
-                    Some(("service", name)) => kept.services.insert(name.to_owned()),
-                    Some(("config", name)) => kept.configs.insert(name.to_owned()),
-                    _ => return Err(invalid()),
-                };
-            }
+    /// Returns the objects that the options of an upload list.
+    pub(crate) fn of(options: &ProjectOptions) -> Self {
+        Self {
+            services: options.keep_services.iter().cloned().collect(),
+            configs: options.keep_configs.iter().cloned().collect(),
         }
-        Ok(kept)
     }
 
     /// Makes the kept services inactive, so that the leader neither creates, changes nor removes
@@ -66,12 +47,6 @@ mod tests {
 
     use super::*;
 
-    fn parse(list: &str) -> Result<Kept, Status> {
-        let mut metadata = MetadataMap::new();
-        metadata.insert(KEEP_KEY, list.parse().unwrap());
-        Kept::of_call(&metadata)
-    }
-
     /// Returns a stack with a service, a config and a secret that are all named `a`.
     fn stack() -> StackSpec {
         let service = ServiceSpec { name: "a".into(), ..Default::default() };
@@ -88,27 +63,19 @@ mod tests {
 
     #[test]
     fn only_the_listed_objects_are_kept() {
-        for (list, keeps_service, keeps_config) in [
-            ("", false, false),
-            ("service/b,config/b", false, false),
-            ("service/a", true, false),
-            ("config/a", false, true),
-            ("config/a, service/a", true, true),
-        ] {
+        for (service, config) in [("b", "b"), ("a", "b"), ("b", "a"), ("a", "a")] {
+            let options = ProjectOptions {
+                keep_services: vec![service.into()],
+                keep_configs: vec![config.into()],
+                ..Default::default()
+            };
             let mut spec = stack();
-            parse(list).unwrap().apply(&mut spec);
+            Kept::of(&options).apply(&mut spec);
 
-            assert_eq!(spec.services.is_empty(), keeps_service, "{list}");
-            assert_eq!(spec.inactive.len(), usize::from(keeps_service), "{list}");
+            assert_eq!(spec.services.is_empty(), service == "a", "{options:?}");
+            assert_eq!(spec.inactive.len(), usize::from(service == "a"), "{options:?}");
             let keep_data = Vec::from_iter(spec.payloads.iter().map(|payload| payload.keep_data));
-            assert_eq!(keep_data, [keeps_config, false], "{list}");
-        }
-    }
-
-    #[test]
-    fn an_unknown_kind_is_refused() {
-        for list in ["a", "network/a", "service/a,secret/a"] {
-            assert_eq!(parse(list).unwrap_err().code(), tonic::Code::InvalidArgument, "{list}");
+            assert_eq!(keep_data, [config == "a", false], "{options:?}");
         }
     }
 }

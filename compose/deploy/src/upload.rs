@@ -100,7 +100,6 @@ impl Projects for ProjectService {
         request: Request<PlanProjectRequest>,
     ) -> Reply<PlanProjectResponse> {
         let mut client = Client::of_caller(&request)?;
-        let kept = Kept::of_call(request.metadata())?;
         let PlanProjectRequest { stack, project, options, reveal } = request.into_inner();
         let mut loader = Loader::new(self, project).await?;
         let notes = Notes::default();
@@ -109,7 +108,7 @@ impl Projects for ProjectService {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
             let options = deploy_options(options, &stack, &state)?;
             let events = |event| notes.add(event);
-            let options = DeployOptions { reveal, kept, ..options };
+            let options = DeployOptions { reveal, ..options };
             let mut plan =
                 crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
             plan.warnings.extend(
@@ -140,7 +139,6 @@ impl Projects for ProjectService {
         let mut client = Client::of_caller(&request)?;
         let caller = request.extensions().get::<Presence>().cloned();
         let has_ticket = request.metadata().contains_key(WAIT_KEY);
-        let kept = Kept::of_call(request.metadata())?;
         let DeployProjectRequest { stack, project, options } = request.into_inner();
         let mut loader = Loader::new(self, project).await?;
 
@@ -156,7 +154,7 @@ impl Projects for ProjectService {
         let Loaded { upload, mut stack, state } =
             loaded.map_err(|error| to_status(&loader, error))?;
 
-        let options = DeployOptions { kept, ..deploy_options(options, &stack, &state)? };
+        let options = deploy_options(options, &stack, &state)?;
         let events = |event| notes.add(event);
         let deployed =
             crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
@@ -208,7 +206,7 @@ pub(crate) fn deploy_options(
         relocate_paths: false,
         remove_mirrors: options.remove_mirrors,
         keep_stopped: options.keep_stopped,
-        kept: Kept::default(),
+        kept: Kept::of(&options),
         files: options.files.clone().unwrap_or_default(),
         volume_replicas: VolumeReplicas::Unspecified,
         send_credentials: false,

@@ -27583,7 +27583,7 @@ pub enum ConsequenceKind {
     Unspecified = 0,
     /// A route loses an access rule. Going back keeps the rule if it can.
     PublicRoute = 1,
-    /// Going back gives a stored variable of a Git source an earlier value.
+    /// Going back gives a secret variable, or a stored variable of a Git source, an earlier value.
     RevertedVariable = 2,
     /// Data becomes older than the last completed migration, which then runs again.
     OutdatedData = 3,
@@ -38533,6 +38533,13 @@ pub struct ProjectOptions {
     /// Leave the services and containers stopped that a user has stopped.
     #[prost(bool, tag = "148")]
     pub keep_stopped: bool,
+    /// Full names of the services that the deploy neither creates, changes nor removes. The whole project
+    /// is still stored as the stack's source.
+    #[prost(string, repeated, tag = "149")]
+    pub keep_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Full names of the configs that keep their data.
+    #[prost(string, repeated, tag = "150")]
+    pub keep_configs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ProjectOptions {
     const NAME: &'static str = "ProjectOptions";

@@ -48,9 +48,9 @@ export function DeployDialog({ planned: initial, onDeployed, children }: Props) 
       {
         stack,
         project: draft.project,
-        options: { ...draft.options, expectedRevision: plan?.revision, rollout },
+        options: { ...draft.options, ...keeping(kept), expectedRevision: plan?.revision, rollout },
       },
-      keeping(kept, consent),
+      consent,
     );
     await showRollout(deployed);
     onDeployed?.();

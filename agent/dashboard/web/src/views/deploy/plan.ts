@@ -1,4 +1,3 @@
-import type { CallOptions } from "@connectrpc/connect";
 import { api } from "@/api/client";
 import { errorInfo } from "@/api/errors";
 import {
@@ -22,12 +21,11 @@ export interface Planned {
   kept: ObjectDiff[];
 }
 
-/** Adds the objects that a plan or deploy leaves as they are to the options of its call. */
-export function keeping(kept: ObjectDiff[], options: CallOptions = {}): CallOptions {
-  const headers = new Headers(options.headers);
-  if (kept.length > 0)
-    headers.set("shoal-keep", kept.map(({ kind, name }) => `${kind}/${name}`).join(","));
-  return { ...options, headers };
+/** Returns the options with which a plan or deploy leaves the `kept` objects as they are. */
+export function keeping(kept: ObjectDiff[]) {
+  const names = (wanted: string) =>
+    kept.filter(({ kind }) => kind === wanted).map(({ name }) => name);
+  return { keepServices: names("service"), keepConfigs: names("config") };
 }
 
 /** Plans a deploy. That of a form has only the objects that the form's edit changes. */
@@ -41,10 +39,12 @@ export async function planDraft(draft: Draft): Promise<Planned> {
 async function planKeeping(draft: Draft, kept: ObjectDiff[]): Promise<Planned> {
   const { stack, project, options } = draft;
   try {
-    const { plan, diagnostics } = await api.projects.planProject(
-      { stack, project, options, reveal: true },
-      keeping(kept),
-    );
+    const { plan, diagnostics } = await api.projects.planProject({
+      stack,
+      project,
+      options: { ...options, ...keeping(kept) },
+      reveal: true,
+    });
     return { draft, plan, diagnostics, kept };
   } catch (error) {
     const { reason, name } = errorInfo(error);

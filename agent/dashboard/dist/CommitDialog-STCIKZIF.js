@@ -1,1 +1,0 @@
-import{p as o}from"/assets/chunk-YVSAAXI7.js";import"/assets/chunk-5UEV37I6.js";import"/assets/chunk-OWF5OULM.js";import"/assets/chunk-ATDSNSJQ.js";import"/assets/chunk-WYRDMTLL.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-4NWR5O66.js";import"/assets/chunk-UH65GWXW.js";import"/assets/chunk-PLOHJGVZ.js";import"/assets/chunk-ZGILT6OC.js";export{o as CommitDialog};

@@ -1,2 +1,0 @@
-import{Ba as i,Sd as n,ed as r,tb as o}from"/assets/chunk-ZGILT6OC.js";function m(e,{warnings:t}){return t.length===0?e:o(n,{title:e,children:o(r,{tone:"warning",messages:t.map(i)})})}function u(e,{warnings:t}){return[e,...t.map(i)].join(`
-`)}export{m as a,u as b};
