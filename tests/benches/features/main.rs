@@ -9,7 +9,9 @@
 mod lab;
 mod table;
 
+use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -25,10 +27,13 @@ use table::{Case, Comparison, Group, Input};
 const RUNS: usize = 5;
 /// The time after which a comparison gets no further round of samples, unless cases are selected.
 const SAMPLING_TIMEOUT: Duration = Duration::from_secs(1);
-const DISK_BYTES: u64 = 32 << 30;
+const DISK_BYTES: u64 = 16 << 30;
+const MOUNT_POINT: &str = "disk";
 const SCALES: [u64; 2] = [1, 10];
 
 struct Run {
+    /// The directory of the current input's disk.
+    dir: PathBuf,
     samples: usize,
     selection: Option<String>,
     failures: Vec<String>,
@@ -43,13 +48,11 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    // On a host that discards freed blocks at once, deleting the inputs would take most of the time.
     let dir = tempfile::tempdir().unwrap();
-    let mount_point = dir.path().join("disk");
-    let _disk = Disk::with_size("ext4", &mount_point, DISK_BYTES);
-    tempfile::env::override_temp_dir(&mount_point).unwrap();
+    tempfile::env::override_temp_dir(&dir.path().join(MOUNT_POINT)).unwrap();
 
     let mut run = Run {
+        dir: dir.path().to_owned(),
         samples: std::env::var("SHOAL_BENCH_RUNS").map_or(RUNS, |text| text.parse().unwrap()),
         selection: std::env::var("SHOAL_BENCH_CASES").ok(),
         failures: Vec::new(),
@@ -83,6 +86,14 @@ impl Run {
         result
     }
 
+    /// Replaces the previous input's disk, which holds all temporary directories. On a host that
+    /// discards freed blocks at once, deleting their files one by one would take most of the time.
+    fn new_disk(&self) -> Disk {
+        fs::remove_dir_all(&self.dir).unwrap();
+        fs::create_dir(&self.dir).unwrap();
+        Disk::with_size("ext4", &self.dir.join(MOUNT_POINT), DISK_BYTES)
+    }
+
     /// Runs the selected cases of `group` on new daemons that have `input`.
     fn measure_input(&mut self, group: &Group, input: &Input, scale: u64) {
         let is_wanted = |case: &&Case| case.accepts(input) && self.is_selected(group, case);
@@ -92,6 +103,7 @@ impl Run {
         }
 
         let (started, title) = (Instant::now(), format!("{} with {input}", group.name));
+        let _disk = self.new_disk();
         let Some(lab) = self.attempt(&title, || Lab::start(group, input)) else { return };
         for case in cases {
             for comparison in case.comparisons() {
