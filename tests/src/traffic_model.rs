@@ -41,7 +41,7 @@ const WARM_UP: Duration = Duration::from_secs(20);
 /// The leader and each node act once a second, at different ticks.
 const TICKS_PER_SECOND: u64 = 10;
 
-/// What happens in a deploy.
+/// The behavior of the new version in a simulated deploy.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Release {
     /// The new version is as good as the old version.

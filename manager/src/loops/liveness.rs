@@ -17,7 +17,7 @@ use crate::raft::ProposeError;
 
 /// Interval between heartbeat timeout checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The same interval while no timeout is near. It is less than half of the shortest timeout.
+/// Interval between checks while no timeout is near. It is less than half of the shortest timeout.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How much later than the managers the other hosts may finish booting.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);

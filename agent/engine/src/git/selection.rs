@@ -41,7 +41,7 @@ pub(super) struct Export {
     pub(super) dirs: Vec<String>,
 }
 
-/// What an export appends to the archive.
+/// The entries that an export appends to the archive.
 #[derive(Debug, Default)]
 pub(super) struct Addition {
     /// The newly listed entries, each directory before its contents.
