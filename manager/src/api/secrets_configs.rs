@@ -60,9 +60,9 @@ pub(super) fn registry_kind(kind: PayloadKind) -> Result<PayloadKind, Status> {
     }
 }
 
-fn names(store: &Store, kind: PayloadKind, stack: Option<StackId>) -> BTreeSet<&str> {
+fn names(store: &Store, kind: PayloadKind, stack: StackId) -> BTreeSet<&str> {
     let payloads = store.payloads().filter(|payload| payload.kind() == kind);
-    let wanted = payloads.filter(|payload| stack.is_none() || payload.stack == stack);
+    let wanted = payloads.filter(|payload| payload.stack == Some(stack));
     wanted.map(|payload| payload.spec.name.as_str()).collect()
 }
 
@@ -75,17 +75,17 @@ pub(super) fn list(
     labels: &[String],
     page: &Page,
 ) -> (Vec<PayloadSummary>, String) {
-    let names = names(store, kind, None).into_iter().filter(|name| name.starts_with(name_prefix));
-    let newest =
-        names.filter_map(|name| Some((name.to_owned(), store.newest_payload(kind, name)?)));
-    let wanted = newest.filter(|(_, newest)| matches_labels(&newest.spec.labels, labels, &[]));
-    let wanted = wanted.filter(|(_, newest)| visible.has_payload(newest));
+    let wanted = store
+        .newest_payloads(kind, name_prefix)
+        .filter(|newest| matches_labels(&newest.spec.labels, labels, &[]))
+        .filter(|newest| visible.has_payload(newest))
+        .map(|newest| (newest.spec.name.clone(), newest));
     page.fill(wanted, |newest| view::payload_summary(store, newest))
 }
 
 /// Returns the names of a stack's secrets and configs.
 pub(super) fn stack_payload_names(store: &Store, stack: StackId) -> (Vec<String>, Vec<String>) {
-    let of = |kind| names(store, kind, Some(stack)).into_iter().map(str::to_owned).collect();
+    let of = |kind| names(store, kind, stack).into_iter().map(str::to_owned).collect();
     (of(PayloadKind::Secret), of(PayloadKind::Config))
 }
 

@@ -51,12 +51,24 @@ fn parse(document: &Document) -> Result<(v1::PayloadSpec, Vec<u8>)> {
     Ok((v1::PayloadSpec { name, labels, is_template, ..Default::default() }, data))
 }
 
-async fn all(api: &mut Api, kind: PayloadKind) -> Result<Vec<Payload>> {
-    let summaries = match kind {
-        PayloadKind::Secret => api.client.list(v1::ListSecretsRequest::default()).await?,
-        _ => api.client.list(v1::ListConfigsRequest::default()).await?,
+async fn starting_with(api: &mut Api, kind: PayloadKind, prefix: &str) -> Result<Vec<Payload>> {
+    let name_prefix = prefix.to_owned();
+    let summaries = if kind == PayloadKind::Secret {
+        api.client.list(v1::ListSecretsRequest { name_prefix, ..Default::default() }).await?
+    } else {
+        api.client.list(v1::ListConfigsRequest { name_prefix, ..Default::default() }).await?
     };
     Ok(summaries.into_iter().filter_map(|summary| summary.payload).collect())
+}
+
+/// Returns sorted prefixes that cover the names which `filters` accept. None starts with another.
+/// `docker stack deploy` asks for the names of each service, so listing all would take quadratic time.
+fn name_prefixes(filters: &[Filter]) -> Vec<&str> {
+    let named = filters.iter().filter(|filter| matches!(filter.key, "name" | "names"));
+    let mut prefixes = Vec::from_iter(named.map(|filter| filter.value.as_str()));
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+    if prefixes.is_empty() { vec![""] } else { prefixes }
 }
 
 async fn find_exact(api: &mut Api, kind: PayloadKind, id: String) -> Result<Payload> {
@@ -78,7 +90,7 @@ async fn find(api: &mut Api, kind: PayloadKind, id: String) -> Result<Payload> {
         }
         found => return found,
     };
-    let mut candidates = all(api, kind).await?;
+    let mut candidates = starting_with(api, kind, "").await?;
     candidates.retain(|payload| payload.id.starts_with(&id));
     match &candidates[..] {
         [only] => find_exact(api, kind, only.id.clone()).await,
@@ -92,7 +104,10 @@ async fn list(
     query: Query,
 ) -> Result<Json<Value>> {
     let filters = query.filters(&["id", "name", "names", "label"])?;
-    let mut payloads = all(&mut api, kind).await?;
+    let mut payloads = Vec::new();
+    for prefix in name_prefixes(&filters) {
+        payloads.extend(starting_with(&mut api, kind, prefix).await?);
+    }
     payloads.retain(|payload| {
         let Some(spec) = &payload.spec else { return false };
         passes_filters(&filters, |Filter { key, value }| match *key {
@@ -182,5 +197,23 @@ async fn remove(
         // Swarm reports a secret that is in use as an invalid argument.
         Some(error) if error.status == StatusCode::CONFLICT => Err(ApiError::bad_request(error)),
         Some(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_filters_list_each_payload_at_most_once() {
+        for (filters, expected) in [
+            (vec![("label", "a")], vec![""]),
+            (vec![("name", "web"), ("id", "1"), ("name", "db")], vec!["db", "web"]),
+            (vec![("names", "db_key"), ("name", "db"), ("name", "db_user")], vec!["db"]),
+        ] {
+            let filter = |(key, value): (&'static str, &str)| Filter { key, value: value.into() };
+            let filters = Vec::from_iter(filters.into_iter().map(filter));
+            assert_eq!(name_prefixes(&filters), expected);
+        }
     }
 }

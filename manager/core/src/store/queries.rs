@@ -261,10 +261,23 @@ impl Store {
         kind: PayloadKind,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = &Arc<Payload>> {
-        self.claims.versions(kind, name).filter_map(|key| match key {
+        self.claims.versions(kind, name).filter_map(|key| self.payload_at(key))
+    }
+
+    /// Returns the latest version of each payload whose name starts with `prefix`, in name order.
+    pub fn newest_payloads(
+        &self,
+        kind: PayloadKind,
+        prefix: &str,
+    ) -> impl Iterator<Item = &Arc<Payload>> {
+        self.claims.newest_versions(kind, prefix).filter_map(|key| self.payload_at(key))
+    }
+
+    fn payload_at(&self, key: Key) -> Option<&Arc<Payload>> {
+        match key {
             Key::Payload(id) => self.tables.payloads.get(&id),
             _ => None,
-        })
+        }
     }
 
     /// Returns the latest version of a payload.
@@ -283,10 +296,7 @@ impl Store {
             let skipped = if with_newest(kind) { 0 } else { 1 };
             versions.values().take(versions.len().saturating_sub(skipped))
         });
-        keys.filter_map(|key| match key {
-            Key::Payload(id) => self.tables.payloads.get(id),
-            _ => None,
-        })
+        keys.filter_map(|key| self.payload_at(*key))
     }
 
     /// Returns all payload versions in ID order.

@@ -166,6 +166,18 @@ impl Claims {
         versions.into_iter().flat_map(|versions| versions.values()).copied()
     }
 
+    /// Returns the latest version of each payload whose name starts with `prefix`, in name order.
+    pub(super) fn newest_versions(
+        &self,
+        kind: PayloadKind,
+        prefix: &str,
+    ) -> impl Iterator<Item = Key> {
+        let following = self.versions.range((kind, prefix.to_owned())..);
+        following
+            .take_while(move |((other, name), _)| *other == kind && name.starts_with(prefix))
+            .filter_map(|(_, versions)| versions.get_max().map(|(_, key)| *key))
+    }
+
     /// Returns the kind and versions of every payload name.
     pub(super) fn all_versions(&self) -> impl Iterator<Item = (PayloadKind, &OrdMap<u64, Key>)> {
         self.versions.iter().map(|((kind, _), versions)| (*kind, versions))
