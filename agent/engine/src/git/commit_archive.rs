@@ -93,7 +93,7 @@ impl CommitArchive {
         }
 
         self.files = Budget::new(self.files.limit);
-        let read_only = self.source.archive("", &[], self.files).await?;
+        let read_only = self.source.archive("", self.files).await?;
         self.files.spend(read_only.metadata()?.len())?;
         let path = format!("/proc/self/fd/{}", read_only.as_raw_fd());
         self.file = File::options().read(true).write(true).open(path)?;
@@ -116,7 +116,7 @@ impl CommitArchive {
         self.files = Budget::new(self.files.limit);
         self.submodules.clear();
         self.submodule_attempts = 0;
-        let whole = self.source.archive("", &[], self.files).await?;
+        let whole = self.source.archive("", self.files).await?;
         self.append_archive(whole).await
     }
 
@@ -133,7 +133,7 @@ impl CommitArchive {
         self.append(entries.len() as u64, move |file| file.write_all(&entries)).await?;
 
         if !addition.paths.is_empty() {
-            let archive = match self.source.archive("", &addition.paths, self.files).await {
+            let archive = match self.source.archive_part(&addition, self.files).await {
                 Err(FetchError::InvalidCommit(_)) => return Ok(false),
                 archive => archive?,
             };
@@ -278,7 +278,7 @@ impl CommitArchive {
             let repository =
                 Repository::fetch(client, &scope, remote, id, Role::Submodule, downloads).await?;
             let prefix = format!("{path}/");
-            let export = repository.archive(&prefix, &[], *files);
+            let export = repository.archive(&prefix, *files);
             let (_, archive) = repository.read(downloads.limit, export).await?;
             Ok::<_, FetchError>((repository, archive))
         };

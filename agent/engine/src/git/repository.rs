@@ -10,6 +10,7 @@ use shoal_proto::v1::GitCommit;
 
 use super::cache::CachedDir;
 use super::command::{self, Budget, Limits, OUTPUT_DIR, REPOSITORY_DIR, git, run};
+use super::selection::Addition;
 use super::transport::Transport;
 use super::{FetchError, GitClient, RemoteRepository, SHA256_DIGITS, is_commit_id};
 use crate::helper::scratch::Scratch;
@@ -178,20 +179,35 @@ impl Repository {
         self.query(&args).await.ok()?
     }
 
-    /// Returns a temporary tar archive of the commit's files at and below `paths`, or of all files if
-    /// there are no paths. The names in the archive start with `prefix`.
-    pub(super) async fn archive(
+    /// Returns a temporary tar archive of all the commit's files. Their names start with `prefix`.
+    pub(super) async fn archive(&self, prefix: &str, budget: Budget) -> Result<File, FetchError> {
+        self.write_archive(&[&format!("--prefix={prefix}")], &[], budget).await
+    }
+
+    /// Returns a temporary tar archive of the paths of `addition`.
+    pub(super) async fn archive_part(
         &self,
-        prefix: &str,
+        addition: &Addition,
+        budget: Budget,
+    ) -> Result<File, FetchError> {
+        // To find the commit's attributes, Git reads all of its directories. A bare repository has
+        // no others.
+        let options = Vec::from_iter(addition.is_unconverted.then_some("--worktree-attributes"));
+        self.write_archive(&options, &addition.paths, budget).await
+    }
+
+    async fn write_archive(
+        &self,
+        options: &[&str],
         paths: &[String],
         budget: Budget,
     ) -> Result<File, FetchError> {
         let scratch = Scratch::new(&self.client.node.data_dir);
         let dir = scratch.subdir("archive").map_err(io::Error::other)?;
         let target = format!("--output={OUTPUT_DIR}/{ARCHIVE_FILE}");
-        let prefix = format!("--prefix={prefix}");
         let mut args = vec![LITERAL_PATHS, "archive", "--format=tar", target.as_str()];
-        args.extend([prefix.as_str(), "--", self.id.as_str()]);
+        args.extend(options);
+        args.extend(["--", self.id.as_str()]);
         args.extend(paths.iter().map(String::as_str));
         let mut command = self.command(MountAccess::Read, &args)?;
         command.mounts.push((dir.clone(), OUTPUT_DIR.into(), MountAccess::Write));

@@ -27,8 +27,11 @@ pub(super) struct Selection {
     listed: BTreeSet<String>,
     /// The entries of the listed directories that are neither listed nor exported.
     deferred: BTreeSet<String>,
+    /// The entries of the listed directories that are directories themselves.
+    trees: BTreeSet<String>,
     /// Covers the `.gitattributes` of the listed directories, which can convert the files below them.
     attributes: Sha256,
+    has_attributes: bool,
     exports: usize,
 }
 
@@ -50,6 +53,8 @@ pub(super) struct Addition {
     versions: BTreeMap<String, String>,
     /// The paths to export with all their contents.
     pub(super) paths: Vec<String>,
+    /// Whether no `.gitattributes` can apply to `paths`.
+    pub(super) is_unconverted: bool,
 }
 
 impl Selection {
@@ -103,6 +108,10 @@ impl Selection {
             }
             if is_new && path.rsplit('/').next() == Some(".gitattributes") {
                 self.attributes.update(line);
+                self.has_attributes = true;
+            }
+            if kind == "tree" {
+                self.trees.insert(path.to_owned());
             }
 
             if is_opened || (is_new && kind == "commit") {
@@ -129,7 +138,10 @@ impl Selection {
         let paths =
             Vec::from_iter(read.chain(small_files).filter_map(|path| self.deferred.take(path)));
         let has_effect = !entries.is_empty() || !paths.is_empty();
-        (has_effect && fits_command(&paths)).then_some(Addition { entries, versions, paths })
+        let is_unconverted =
+            !self.has_attributes && !paths.iter().any(|path| self.trees.contains(path));
+        let addition = Addition { entries, versions, paths, is_unconverted };
+        (has_effect && fits_command(&addition.paths)).then_some(addition)
     }
 }
 
@@ -227,6 +239,23 @@ mod tests {
         assert_eq!(version("1", "1", "1"), version("1", "1", "2"));
         assert_ne!(version("1", "1", "1"), version("2", "1", "1"));
         assert_ne!(version("1", "1", "1"), version("1", "2", "1"));
+    }
+
+    #[test]
+    fn attributes_are_skipped_only_where_none_can_apply() {
+        for (sibling, target, expected) in [
+            ("README", "video", true),
+            (".gitattributes", "video", false),
+            // The directory may have attributes of its own.
+            ("README", "app", false),
+        ] {
+            let mut selection = Selection::default();
+            let export = selection.start(&[target.into()]).unwrap();
+            let listing =
+                format!("0 tree 1 -\tapp\x000 blob 2 1\t{sibling}\x000 blob 3 9000000\tvideo\0");
+            let addition = selection.finish(export, &listing).unwrap();
+            assert_eq!(addition.is_unconverted, expected, "{sibling} {target}");
+        }
     }
 
     #[test]
