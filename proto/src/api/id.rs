@@ -8,6 +8,9 @@ use std::str::FromStr;
 pub const ID_LENGTH: usize = 25;
 
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
+/// The number of digits that fit in 64 bits, whose division is much faster than that of 128 bits.
+const WORD_DIGITS: usize = 12;
+const WORD_BASE: u128 = 36_u128.pow(WORD_DIGITS as u32);
 
 /// Error returned when a string is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,9 +22,13 @@ pub struct IdError {
 
 fn format(mut value: u128, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let mut text = [b'0'; ID_LENGTH];
-    for digit in text.iter_mut().rev() {
-        *digit = DIGITS[(value % 36) as usize];
-        value /= 36;
+    for word in text.rchunks_mut(WORD_DIGITS) {
+        let mut rest = (value % WORD_BASE) as u64;
+        value /= WORD_BASE;
+        for digit in word.iter_mut().rev() {
+            *digit = DIGITS[(rest % 36) as usize];
+            rest /= 36;
+        }
     }
     f.pad(std::str::from_utf8(&text).map_err(|_| fmt::Error)?)
 }
