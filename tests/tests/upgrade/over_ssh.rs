@@ -28,6 +28,10 @@ while sleep 0.3; do
     done
 done"#;
 
+/// The rules that the manual of 0.3 asks for. None covers a published port.
+const ENABLE_UFW: &str =
+    "ufw allow 22,80,443,2377/tcp; ufw allow 2377:2378/udp; ufw --force enable";
+
 /// Boots a host with the previous release, sshd and the user `admin`. The agent is not started.
 fn old_host(lab: &SystemLab, number: u8, package: &str) -> System {
     let packages = std::env::var_os("SHOAL_UPGRADE_PACKAGES").expect("run make test-upgrade");
@@ -93,6 +97,7 @@ fn interrupted_upgrade_of_a_locked_cluster_resumes_without_a_failed_request() {
     first.sh(r#"sed -i '1i api-listen = "0.0.0.0:2378"' /etc/shoal/agent.toml"#);
     first.start_agent();
     first.sh("ctl cluster update --node-down-after 20s");
+    worker.sh(ENABLE_UFW);
     for (host, role) in [(second, "manager"), (third, "manager"), (worker, "worker")] {
         host.join(first, role);
     }
@@ -130,7 +135,7 @@ fn interrupted_upgrade_of_a_locked_cluster_resumes_without_a_failed_request() {
     managers.iter().for_each(|host| drop(host.sh("rm /hold")));
     // The manager can report its version only if it was unlocked.
     wait_for_nodes(first, &format!(" {VERSION}"), 2);
-    assert!(first.sh("/srv/new/usr/bin/ctl status").contains("ctl cluster upgrade"));
+    assert!(first.try_sh("/srv/new/usr/bin/ctl status").stdout.contains("ctl cluster upgrade"));
 
     let backup = || first.sh("sha256sum /root/.config/shoal/backups/*");
     let (saved, resumed) = (backup(), upgrade(first, "--force"));
@@ -139,15 +144,23 @@ fn interrupted_upgrade_of_a_locked_cluster_resumes_without_a_failed_request() {
     deployment.deploy_unchanged();
     assert_eq!(first.sh("systemctl stop client; sort -u /requests"), "200");
     assert_eq!(hosts.each_ref().map(containers), before);
-    assert!(first.sh("ctl status").contains(&format!("{VERSION} (protocol {PROTOCOL_VERSION})")));
+    let status = first.ctl(&["status"]).stdout;
+    assert!(status.contains(&format!("{VERSION} (protocol {PROTOCOL_VERSION})")), "{status}");
+
+    // The only alert is about the ports that ufw has no rule for.
+    let alerts = || first.ctl(&["alerts", "--format", "api"]).stdout;
+    until("the kept ports are reported", alerts, |all| all.contains("before the upgrade"));
     let events = first.sh("ctl events --since 1h --until 0s");
-    assert!(!events.contains(" alert "), "{events}");
+    for alert in events.lines().filter(|event| event.contains(" alert ")) {
+        assert!(alert.contains("host_warning") && alert.contains("host4"), "{events}");
+    }
     for host in &hosts {
         host.sh("test ! -e /var/lib/shoal-install; systemctl cat shoal | grep -e --detach-shims");
     }
     assert_eq!(upgrade(first, "").code, 0);
 
     deployment.check_invitation();
+    deployment.check_anonymous_volume();
     deployment.check_backups();
 }
 

@@ -1,5 +1,6 @@
 //! State that users have created with the old release: a Git source, a deployer's stack, an
-//! invitation and a backup policy. Commands run with the `ctl` that the first host has at that time.
+//! invitation, a backup policy and data on an anonymous volume. Commands run with the `ctl` that the
+//! first host has at that time.
 
 use shoal_tests::s3::S3Server;
 use shoal_tests::{GitServer, System, SystemLab, until};
@@ -52,6 +53,7 @@ impl<'a> Deployment<'a> {
         let backup = manager.sh("ctl backup run");
         // The backup has stopped the databases for a moment.
         wait_until_healthy(manager);
+        manager.sh("ctl exec shop_db sh -c 'echo row >/anonymous/rows'");
 
         Self { manager, invitation, backup, _git: git, _s3: s3 }
     }
@@ -62,7 +64,7 @@ impl<'a> Deployment<'a> {
         self.manager.sh(DEPLOY_REMOTE);
 
         // A sync that waits for approval would also restart nothing.
-        let status = self.manager.sh("ctl status");
+        let status = self.manager.ctl(&["status"]).stdout;
         assert!(status.contains("1/1 synced"), "{status}");
     }
 
@@ -72,6 +74,12 @@ impl<'a> Deployment<'a> {
         self.manager
             .sh(&format!("curl -fsSk -H 'origin: {API_URL}' --json '{body}' {API_URL}/api/login"));
         assert!(self.manager.sh("ctl user ls").contains("1 session"));
+    }
+
+    /// Replaces the task that the old release has started, and reads what that task has written.
+    pub(super) fn check_anonymous_volume(&self) {
+        self.manager.sh("ctl service update --force shop_db");
+        assert_eq!(self.manager.sh("ctl exec shop_db cat /anonymous/rows"), "row");
     }
 
     /// Restores the old release's backup, and then makes and restores a new backup.
