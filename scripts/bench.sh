@@ -58,8 +58,8 @@ rules Components
 commits Components
 placements Components"
 results=$PWD/target/bench
-# Time limit of one part. The emulated mirrors take the longest.
-limit=40m
+# Time limit of one part: about twice what the longest takes on two cores.
+limit=30m
 
 { read -ra target_parts && read -ra from_parts; } < <(scripts/bench-page.py --target-parts)
 if [ "$*" = targets ]; then set -- "${target_parts[@]}"; else from_parts+=("$@"); fi

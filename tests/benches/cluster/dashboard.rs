@@ -22,7 +22,7 @@ const TASKS_PER_NODE: usize = 20;
 /// Number of workers while every view is measured with 200 services and 1,000 tasks.
 const VIEW_NODES: usize = 20;
 /// Default number of log lines. `SHOAL_BENCH_LOG_LINES` overrides it.
-const LOG_LINES: &str = "1000000";
+const LOG_LINES: &str = "200000";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn measure() {

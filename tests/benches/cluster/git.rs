@@ -16,8 +16,8 @@ use crate::concurrent_pulls::tx_bytes;
 const METRICS_PORT: u16 = 9323;
 const REPLICAS: usize = 3;
 const IDLE_STACKS: usize = 100;
-const POLLS_PER_STACK: usize = 3;
-const LARGE_FILES: usize = 10_000;
+const POLLS_PER_STACK: usize = 2;
+const LARGE_FILES: usize = 2_000;
 const FILE_BYTES: u64 = 20_000;
 
 pub(crate) fn measure(runs: usize) {

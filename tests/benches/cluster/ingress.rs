@@ -10,6 +10,8 @@ use shoal_tests::{Agent, BackgroundProcess, ingress_attack};
 
 /// Long enough that the handshakes at the start take less than 1% of a run, and do not set its p99.
 const LOAD_SECONDS: &str = "5";
+/// The length of a run that compares only the throughput of two of Shoal's routes.
+const ROUTE_LOAD_SECONDS: &str = "2";
 /// Makes the load generators use OpenSSL's default key exchange, whatever the host prefers.
 const DEFAULT_OPENSSL: &str = "OPENSSL_CONF=/dev/null";
 /// Longer than the time for which the ingress waits for a first request.
@@ -137,7 +139,7 @@ fn measure_options(agent: &Agent, runs: usize, report: &mut Report) {
     deploy(agent, "options", &format!("[{}]", routes.join(", ")));
     wait("the routes", || answers(agent, "https://localhost", "authenticated.test"));
     let round =
-        |_| options.map(|(name, _)| run_wrk(agent, 443, &format!("{name}.test"), "/", &[])[0]);
+        |_| options.map(|(name, _)| route_throughput(agent, &format!("{name}.test"), "/", &[]));
     let rounds: Vec<_> = (0..runs).map(round).collect();
     let samples = |route: usize| rounds.iter().map(|round| round[route]).collect();
     for (route, (name, _)) in options.iter().enumerate().skip(1) {
@@ -165,7 +167,7 @@ fn measure_counting(agent: &Agent, runs: usize, report: &mut Report) {
     // The symmetric order cancels a drift of the machine's speed.
     let round = |_| {
         let [first, second, third, fourth] = ["/on", "/up", "/up", "/on"]
-            .map(|path| run_wrk(agent, 443, "counted.test", path, &BROWSER_HEADERS)[0]);
+            .map(|path| route_throughput(agent, "counted.test", path, &BROWSER_HEADERS));
         (f64::midpoint(first, fourth), f64::midpoint(second, third))
     };
     let (counted, uncounted) = (0..runs).map(round).unzip();
@@ -270,17 +272,21 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
     peers
 }
 
+/// Returns the requests per second of one of Shoal's routes.
+fn route_throughput(agent: &Agent, host: &str, path: &str, headers: &[&str]) -> f64 {
+    run_wrk(agent, &format!("https://localhost{path}"), host, headers, ROUTE_LOAD_SECONDS)[0]
+}
+
 /// Returns the throughput and the p99 in milliseconds of 64 HTTP/1.1 connections.
-fn run_wrk(agent: &Agent, port: u16, host: &str, path: &str, headers: &[&str]) -> [f64; 2] {
-    let url = format!("https://localhost:{port}{path}");
+fn run_wrk(agent: &Agent, url: &str, host: &str, headers: &[&str], duration: &str) -> [f64; 2] {
     let script = agent.file(
         "wrk.lua",
         "function done(run, latency) print(run.requests / run.duration * 1e6, latency:percentile(99) / 1e3) end",
     );
     let host = format!("Host: {host}");
-    let mut args = vec![DEFAULT_OPENSSL, "wrk", "-t1", "-c64", "-d", LOAD_SECONDS, "-H", &host];
+    let mut args = vec![DEFAULT_OPENSSL, "wrk", "-t1", "-c64", "-d", duration, "-H", &host];
     args.extend(headers.iter().flat_map(|header| ["-H", *header]));
-    args.extend(["-s", script.as_str(), url.as_str()]);
+    args.extend(["-s", script.as_str(), url]);
     let wrk = agent.host.run("env", &args);
     assert!(!wrk.contains("Non-2xx"), "{wrk}");
     let (rate, p99) = wrk.lines().last().and_then(|line| line.split_once('\t')).unwrap();
@@ -289,8 +295,8 @@ fn run_wrk(agent: &Agent, port: u16, host: &str, path: &str, headers: &[&str]) -
 
 /// Returns the [`FIGURES`] for 64 concurrent HTTPS requests.
 fn load(agent: &Agent, port: u16) -> [f64; 4] {
-    let [rate, p99] = run_wrk(agent, port, "localhost", "/", &[]);
     let url = format!("https://localhost:{port}/");
+    let [rate, p99] = run_wrk(agent, &url, "localhost", &[], LOAD_SECONDS);
     let log = agent.file("h2load.log", "");
     let _ = agent.host.run(
         "env",

@@ -9,9 +9,9 @@
 //! - `hostile`: the HTTP ingress under 1,000 hostile connections.
 //! - `retry`: how long requests through the HTTP ingress stall when a node is lost.
 //! - `address`: the failover of a floating address, compared with keepalived.
-//! - `dashboard`: each view with 1,000 tasks, idle requests, a million log lines, and 500 nodes.
+//! - `dashboard`: each view with 1,000 tasks, idle requests, 200,000 log lines, and 500 nodes.
 //! - `git`: a deploy through a webhook, a preview, a promotion, and the polling of 100 unchanged stacks.
-//! - `move`: moving a 1 GB volume, compared with rsync.
+//! - `move`: moving a 512 MB volume, compared with rsync.
 //! - `mirror`: the failover of a mirrored volume, and pgbench compared with plain DRBD. Emulated.
 //! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.
 //! - `backup`: the stall of a database during its backup, and an unchanged backup compared with restic.
@@ -49,6 +49,8 @@ use swarm::Swarm;
 const RUNS: usize = 5;
 /// Default number of runs of the parts in which one takes about a minute or more.
 const SLOW_RUNS: usize = 3;
+/// Default number of runs of the slow scenarios whose result is the sum of fixed timeouts.
+const TIMEOUT_RUNS: usize = 1;
 const TASKS: usize = 6;
 
 fn main() {
@@ -57,9 +59,10 @@ fn main() {
     }
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
     let slow_runs = runs.unwrap_or(SLOW_RUNS);
+    let timeout_runs = runs.unwrap_or(TIMEOUT_RUNS);
     let runs = runs.unwrap_or(RUNS);
     if is_selected("leader") || is_selected("rollout") {
-        compare_with_swarm(runs, slow_runs);
+        compare_with_swarm(runs, slow_runs, timeout_runs);
     }
     if is_selected("application") {
         application::measure(slow_runs);
@@ -74,10 +77,10 @@ fn main() {
         ingress::measure_attack(slow_runs);
     }
     if is_selected("retry") {
-        ingress_failover::measure(slow_runs);
+        ingress_failover::measure(timeout_runs);
     }
     if is_selected("address") {
-        floating_address::measure(slow_runs);
+        floating_address::measure(timeout_runs);
     }
     if is_selected("dashboard") {
         dashboard::measure();
@@ -89,7 +92,7 @@ fn main() {
         volume_move::measure(slow_runs);
     }
     if is_selected("mirror") {
-        mirror::measure(slow_runs);
+        mirror::measure();
     }
     if is_selected("migrate") {
         migration::measure(slow_runs);
@@ -105,15 +108,17 @@ fn main() {
     }
 }
 
-fn compare_with_swarm(runs: usize, failovers: usize) {
+fn compare_with_swarm(runs: usize, failovers: usize, peer_failovers: usize) {
     let mut report = Report::with_peer(runs, "Docker Swarm");
     let shoal = Shoal::start();
     let mut registry = Registry::new();
     let peer = Swarm::start(&mut registry);
     let (mut own, mut peers) = (FailoverTimes::default(), FailoverTimes::default());
-    for _ in 0..if is_selected("leader") { failovers } else { 0 } {
+    for run in 0..if is_selected("leader") { failovers } else { 0 } {
         shoal.lose_leader(&mut own);
-        if let Some(peer) = &peer {
+        if let Some(peer) = &peer
+            && run < peer_failovers
+        {
             peer.lose_leader(&mut peers);
         }
     }

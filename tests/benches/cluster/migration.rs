@@ -4,36 +4,29 @@
 use shoal_tests::bench_stats::Report;
 use shoal_tests::migration_lab::MigrationLab;
 
-/// The contents of the volume, and the commands that create them.
-const VOLUMES: [(&str, &str); 2] = [
-    ("one changed file", "head -c 1073741824 /dev/urandom >large"),
-    (
-        "100,000 files",
-        "rm large; python3 -c 'import os\nfor n in range(100000): \
-         open(str(n), \"wb\").write(os.urandom(10738))'",
-    ),
-];
+/// Writes 1 GiB in 10,000 files.
+const FILL_SCRIPT: &str =
+    "import os\nfor n in range(10000): open(str(n), 'wb').write(os.urandom(107374))";
 
 pub(crate) fn measure(runs: usize) {
     let Some(lab) = MigrationLab::start() else { return };
-    let mut report = Report::with_peer(runs, "a restart under Docker");
-    for (contents, script) in VOLUMES {
-        lab.compose(&["exec", "-T", "-w", "/anonymous", "witness", "sh", "-ec", script]);
-        rustix::fs::sync();
-        let (mut migrations, mut restarts) = (Vec::new(), Vec::new());
-        for _ in 0..runs {
-            restarts.push(downtime(&lab, || {
-                lab.compose(&["stop"]);
-                lab.compose(&["start"]);
-            }));
-            migrations.push(downtime(&lab, || drop(lab.migrate(&["--overwrite"]))));
-            lab.migrate(&["--undo"]);
-            lab.assert_served_by("docker");
-        }
-        let extra = migrations.iter().zip(&restarts).map(|(own, restart)| own - restart).collect();
-        report.add(&format!("downtime with 1 GB in {contents}, s"), migrations, Some(restarts), "");
-        report.add(&format!("additional downtime with 1 GB in {contents}, s"), extra, None, "<= 5");
+    lab.compose(&["exec", "-T", "-w", "/anonymous", "witness", "python3", "-c", FILL_SCRIPT]);
+    rustix::fs::sync();
+
+    let (mut migrations, mut restarts) = (Vec::new(), Vec::new());
+    for _ in 0..runs {
+        restarts.push(downtime(&lab, || {
+            lab.compose(&["stop"]);
+            lab.compose(&["start"]);
+        }));
+        migrations.push(downtime(&lab, || drop(lab.migrate(&["--overwrite"]))));
+        lab.migrate(&["--undo"]);
+        lab.assert_served_by("docker");
     }
+
+    let mut report = Report::with_peer(runs, "a restart under Docker");
+    let name = "downtime with 1 GB in 10,000 files, s";
+    report.add(name, migrations, Some(restarts), "<= 5 s longer");
     report.print();
 }
 

@@ -11,9 +11,9 @@ use shoal_tests::mirror_lab;
 /// The samples of each figure, by the name that `benchmark.py` gives it.
 type Samples = BTreeMap<String, Vec<f64>>;
 
-pub(crate) fn measure(runs: usize) {
+pub(crate) fn measure() {
     let mut command = mirror_lab::command("benchmark");
-    command.env("SHOAL_BENCH_RUNS", runs.to_string()).stderr(Stdio::inherit());
+    command.stderr(Stdio::inherit());
     let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
     let samples = output.lines().find_map(|line| line.strip_prefix("samples: ")).expect(&output);
     let samples: Samples = serde_json::from_str(samples).unwrap();
@@ -33,7 +33,7 @@ fn record_failovers(samples: &Samples) {
 
 fn record_comparisons(samples: &Samples) {
     for (key, event) in [("clean_reboot", "clean reboot"), ("unclean_reboot", "power cut")] {
-        let name = format!("A 2 GiB mirror is protected again after a {event} (emulated)");
+        let name = format!("A 512 MiB mirror is protected again after a {event} (emulated)");
         println!("{name}: {:.1} s", percentile(&samples[key], 50));
         Figure::lower("", &name, "s")
             .shoal(&samples[key])

@@ -5,7 +5,7 @@ use shoal_tests::backup_lab::BackupLab;
 use shoal_tests::bench_stats::{Report, seconds};
 
 /// Default size of the table in MiB. Override with `SHOAL_BENCH_VOLUME_MB`.
-const MEGABYTES: u64 = 1024;
+const MEGABYTES: u64 = 512;
 
 pub(crate) fn measure(runs: usize) {
     let megabytes = std::env::var("SHOAL_BENCH_VOLUME_MB").ok().and_then(|text| text.parse().ok());

@@ -12,8 +12,8 @@ use shoal_tests::bench_stats::{Report, growth_megabytes, seconds, wait};
 use shoal_tests::{Agent, BackgroundProcess, TestCluster};
 
 /// Default size of the volume in MiB. Override with `SHOAL_BENCH_VOLUME_MB`.
-const MEGABYTES: usize = 1024;
-const FILES: usize = 4096;
+const MEGABYTES: usize = 512;
+const FILES: usize = 2048;
 /// Logs the host's uptime when it starts and when it is told to stop.
 const SERVICE: &str = "now() { cat /proc/uptime >>/data/times; }; trap 'now; exit' TERM; now; \
                        sleep 100000 & wait";
@@ -63,13 +63,11 @@ pub(crate) fn measure(runs: usize) {
         memory.push(sent.max(received));
         wait("the stale copy is removed", || source.ctl(&["volume", "rm", "-f", "data"]).code == 0);
     }
-    let mut report = Report::with_peer(
-        runs,
-        if rsync.ssh.is_some() { "rsync over SSH" } else { "unencrypted rsync" },
-    );
+    let peer = if rsync.ssh.is_some() { "rsync over SSH" } else { "unencrypted rsync" };
+    let mut report = Report::with_peer(runs, peer);
     let label = format!("move {megabytes} MB in {FILES} files");
     report.add(&format!("{label}, s"), moves.clone(), Some(copies), "ratio <= 1.2");
-    report.add(&format!("{label} (rsync followed by sync), s"), moves, Some(synced), "");
+    report.add(&format!("{label}, s; vs. {peer} and sync"), moves, Some(synced), "");
     report.add("downtime with 1% of the files changed, s", downtimes, None, "");
     report.add("downtime of a plain restart, s", restarts, None, "");
     report.add("additional downtime / full copy", shares, None, "<= 0.1");

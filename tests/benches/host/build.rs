@@ -1,10 +1,9 @@
-//! Build benchmarks: many small steps (cold and cached), one changed file in a large context, and
-//! slow commands. Compares with Docker.
+//! Compares builds of many small steps (cold and cached) and of slow commands with Docker. The parts
+//! `host/docker-build` and `features` measure large contexts.
 
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use shoal_tests::bench_stats::{Report, seconds};
 
@@ -12,11 +11,6 @@ use crate::docker::Docker;
 use crate::shoal::Shoal;
 
 const STEPS: usize = 20;
-const FILES: usize = 50_000;
-const FILES_PER_DIR: usize = 500;
-/// Time to let context files age. The next build rereads files with a very recent mtime, which real
-/// projects rarely have.
-const MIN_FILE_AGE: Duration = Duration::from_secs(3);
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
@@ -31,7 +25,6 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
 /// Build context directories.
 struct Contexts {
     small: PathBuf,
-    many: PathBuf,
     long: PathBuf,
 }
 
@@ -48,18 +41,9 @@ impl Contexts {
             writeln!(steps, "RUN echo $TURN >/file{number}").unwrap();
         }
         let small = context("small", &steps);
-        let many = context("many", "FROM busybox\nCOPY . /app/\n");
-        for number in 0..FILES {
-            let directory = many.join((number / FILES_PER_DIR).to_string());
-            if number % FILES_PER_DIR == 0 {
-                fs::create_dir(&directory).unwrap();
-            }
-            fs::write(directory.join(format!("{number}.txt")), format!("file {number}\n")).unwrap();
-        }
         let commands = "RUN sleep 2; echo $TURN >/a\nRUN sleep 2; echo $TURN >/b\n";
         let long = context("long", &format!("FROM busybox\nARG TURN\n{commands}"));
-        std::thread::sleep(MIN_FILE_AGE);
-        Self { small, many, long }
+        Self { small, long }
     }
 
     fn measure(&self, report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
@@ -78,13 +62,6 @@ impl Contexts {
         add("build of 20 small steps, s", cold, "<= 0.15 x");
         let cached = build_args.iter().map(|arg| both(&self.small, arg)).collect();
         add("cached rebuild of 20 small steps, s", cached, "<= 0.1 x");
-
-        both(&self.many, "TURN=0");
-        let changed = build_args.iter().map(|arg| {
-            fs::write(self.many.join("7/3500.txt"), arg).unwrap();
-            both(&self.many, "TURN=0")
-        });
-        add("one changed file in a context of 50,000, s", changed.collect(), "<= 0.2 x");
 
         let long = build_args.iter().map(|arg| both(&self.long, arg)).collect();
         add("a build of commands that take 4 s, s", long, "<= 4.2 s");

@@ -32,8 +32,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     }
     let sockets = [Some(shoal.docker_socket()), docker.map(Docker::socket)];
     let clients: Vec<_> = sockets.iter().flatten().map(|path| DockerCli::current(path)).collect();
-    for (label, files, megabytes) in [("20 files", 20, 0), ("10,000 files and 100 MB", 10_000, 100)]
-    {
+    for (label, files, megabytes) in [("20 files", 20, 0), ("5,000 files and 100 MB", 5_000, 100)] {
         let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
         write_context(dir.path(), files, megabytes);
         let args = ["buildx", "build", "-t", "cli-bench", dir.path().to_str().unwrap()];

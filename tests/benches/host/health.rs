@@ -13,10 +13,10 @@ use crate::docker::Docker;
 use crate::shoal::Shoal;
 
 /// Default number of containers. Override with `SHOAL_BENCH_CONTAINERS`.
-const CONTAINERS: usize = 200;
+const CONTAINERS: usize = 100;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const SAMPLE_TIME: Duration = Duration::from_secs(10);
-const SAMPLES: usize = 3;
+const SAMPLES: usize = 2;
 const SERVER: &str = "httpd -f -p 80 -h /etc";
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
@@ -31,7 +31,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
 }
 
 fn measure_shoal(shoal: &Shoal, count: usize) -> Vec<f64> {
-    let idle = busy_percent();
+    let idle = idle_percent();
     shoal.deploy_file(&format!(
         "services:
   web:
@@ -52,7 +52,7 @@ fn measure_shoal(shoal: &Shoal, count: usize) -> Vec<f64> {
 
 fn measure_docker(docker: &Docker, archive: &str, count: usize) -> Vec<f64> {
     docker.must(&["import", archive, "checked"]);
-    let idle = busy_percent();
+    let idle = idle_percent();
 
     let options = format!("--network=none --health-interval={CHECK_INTERVAL:?} checked {SERVER}");
     let mut create = vec!["create", "--health-cmd=wget -qO- http://127.0.0.1/passwd"];
@@ -67,6 +67,12 @@ fn measure_docker(docker: &Docker, archive: &str, count: usize) -> Vec<f64> {
     let samples = samples_above(idle);
     docker.must(&[&["rm", "-f"][..], &ids].concat());
     samples
+}
+
+fn idle_percent() -> f64 {
+    // Earlier work would raise the idle level, and hide the cost of the checks.
+    sleep(CHECK_INTERVAL);
+    busy_percent()
 }
 
 fn samples_above(idle: f64) -> Vec<f64> {

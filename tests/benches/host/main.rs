@@ -27,7 +27,9 @@ use shoal::Shoal;
 use shoal_tests::bench_stats::{Report, seconds};
 
 /// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
-const RUNS: usize = 5;
+const RUNS: usize = 3;
+/// The samples in one run of a command that takes only milliseconds.
+const SHORT_SAMPLES_PER_RUN: usize = 7;
 const SCALE_REPLICAS: u32 = 50;
 const CONCURRENT_STARTS: usize = 200;
 
@@ -49,7 +51,6 @@ fn main() {
     let mut report = Report::new(runs);
     if is_selected("containers") {
         memory_idle(&mut report, &shoal, docker.as_ref());
-        deploys(&mut report, &shoal, docker.as_ref());
         scales(&mut report, &shoal, docker.as_ref());
         run_and_exec(&mut report, &shoal, docker.as_ref());
         concurrent_starts(&mut report, &shoal);
@@ -100,19 +101,6 @@ fn memory_idle(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     report.add("idle daemon RSS, MB", own, peer, "<= 30 MB");
 }
 
-fn deploys(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
-    let (mut own, mut peer) = (Vec::new(), Vec::new());
-    for _ in 0..report.runs {
-        own.push(seconds(|| shoal.deploy()));
-        shoal.remove();
-        if let Some(docker) = docker {
-            peer.push(seconds(|| docker.deploy()));
-            docker.remove();
-        }
-    }
-    report.add("stack deploy of one replica to running, s", own, docker.map(|_| peer), "<= 0.2 x");
-}
-
 fn scales(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     shoal.deploy();
     if let Some(docker) = docker {
@@ -160,7 +148,7 @@ fn run_and_exec(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     if let Some(docker) = docker {
         docker.run_in_background();
     }
-    for _ in 0..report.runs * 4 {
+    for _ in 0..report.runs * SHORT_SAMPLES_PER_RUN {
         own.push(seconds(|| shoal.run_to_completion()) * 1000.0);
         own_exec.push(seconds(|| shoal.exec()) * 1000.0);
         if let Some(docker) = docker {

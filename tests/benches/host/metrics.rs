@@ -10,7 +10,7 @@ use shoal_tests::{Agent, Host};
 
 /// Default number of containers. Override with `SHOAL_BENCH_CONTAINERS`.
 const CONTAINERS: usize = 200;
-const SCRAPES: usize = 4;
+const SCRAPES: usize = 3;
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(15);
 /// Size of one service's history after 24 hours, as the agent's unit tests assert.
 const FULL_HISTORY_KILOBYTES: f64 = 22.0;

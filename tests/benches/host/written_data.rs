@@ -1,4 +1,4 @@
-//! The cost of knowing which volumes hold data, for a volume with a million files.
+//! The cost of knowing which volumes hold data, for a volume with 100,000 files.
 
 use std::fs::File;
 use std::process::Command;
@@ -8,9 +8,9 @@ use std::time::Duration;
 use shoal_tests::Agent;
 use shoal_tests::bench_stats::{Report, cpu_seconds, seconds};
 
-const FILES: usize = 1_000_000;
+const FILES: usize = 100_000;
 /// The kernel counts CPU time in ticks of 10 ms, and an idle agent uses few of them.
-const IDLE_PERIOD: Duration = Duration::from_secs(30);
+const IDLE_PERIOD: Duration = Duration::from_secs(15);
 /// Time for the agent to finish the work that follows a task's replacement.
 const SETTLE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -62,7 +62,7 @@ pub(crate) fn measure(report: &mut Report) {
     agent.must(&["exec", "db", "test", "-e", &format!("/data/{}", FILES - 1)]);
 
     let mut add = |what: &str, unit: &str, own, baseline, target| {
-        let name = format!("{what} with 1,000,000 files in a volume, {unit}; vs. an empty volume");
+        let name = format!("{what} with 100,000 files in a volume, {unit}; vs. an empty volume");
         report.add(&name, own, Some(baseline), target);
     };
     add("task replacement", "ms", full.replacements, empty.replacements, "<= 1.1 x");

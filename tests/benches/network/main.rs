@@ -36,6 +36,8 @@ use shoal_tests::bench_stats::Report;
 
 /// Runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
+/// Runs of the parts that have neither a target nor a rival product.
+const SHORT_RUNS: usize = 3;
 /// Upstream DNS server for the agents: host [`shoal::RESOLVER`] on their switch.
 const UPSTREAM: &str = "192.0.2.18";
 
@@ -47,7 +49,10 @@ fn main() {
     let scratch = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     // Must happen before threads and agents start, so that they inherit the mount.
     let upstream = override_resolv_conf(scratch.path());
-    let mut report = Report::with_peer(runs.unwrap_or(RUNS), "peer");
+    let needs_precision =
+        ["traffic", "published", "names", "services"].into_iter().any(is_selected);
+    let runs = runs.unwrap_or(if needs_precision { RUNS } else { SHORT_RUNS });
+    let mut report = Report::with_peer(runs, "peer");
     if is_selected("services") {
         many_services::measure(&mut report);
     }

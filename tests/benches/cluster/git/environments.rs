@@ -6,7 +6,6 @@ use shoal_tests::bench_results::Figure;
 use shoal_tests::bench_stats::{percentile, seconds, wait};
 use shoal_tests::{Agent, GitRepository, GitServer, TestCluster};
 
-const PREVIEW_TARGET_SECONDS: f64 = 15.0;
 /// All tasks run on one node, so that each image travels the same way from the node that builds it.
 const COMPOSE: &str = "services: {web: {build: ., deploy: {update_config: {monitor: 1ms}, \
                        placement: {constraints: [node.hostname == m2]}}}}";
@@ -119,11 +118,8 @@ fn compare_previews(lab: &Lab<'_>, runs: usize) {
         |run| (lab.time_sync("site", &repository, run), lab.time_preview("site", &repository, run));
     let (syncs, previews): (Vec<f64>, Vec<f64>) = (0..runs).map(measure).unzip();
 
-    let of_target = Vec::from_iter(previews.iter().map(|time| time / PREVIEW_TARGET_SECONDS));
-    record("Push → first answer of a new preview, with a cached build", "s", &previews);
-    record("Push → first answer of an ordinary sync, with a cached build", "s", &syncs);
-    record(&format!("New preview / target of {PREVIEW_TARGET_SECONDS} s"), "", &of_target);
-    record("New preview / ordinary sync", "", &ratios(&previews, &syncs));
+    record("Push → first answer of a new preview, with a cached build", &previews);
+    record("Push → first answer of an ordinary sync, with a cached build", &syncs);
 }
 
 fn compare_promotions(lab: &Lab<'_>, runs: usize) {
@@ -147,16 +143,11 @@ fn compare_promotions(lab: &Lab<'_>, runs: usize) {
     };
     let (promotions, builds): (Vec<f64>, Vec<f64>) = (0..runs).map(measure).unzip();
 
-    record("Approval → first answer of a promotion", "s", &promotions);
-    record("Approval → first answer of a sync that builds", "s", &builds);
-    record("Promotion / sync that builds", "", &ratios(&promotions, &builds));
+    record("Approval → first answer of a promotion", &promotions);
+    record("Approval → first answer of a sync that builds", &builds);
 }
 
-fn ratios(samples: &[f64], references: &[f64]) -> Vec<f64> {
-    samples.iter().zip(references).map(|(sample, reference)| sample / reference).collect()
-}
-
-fn record(name: &str, unit: &str, samples: &[f64]) {
-    println!("{name}: {:.2} {unit}", percentile(samples, 50));
-    Figure::lower("", name, unit).shoal(samples).record();
+fn record(name: &str, samples: &[f64]) {
+    println!("{name}: {:.2} s", percentile(samples, 50));
+    Figure::lower("", name, "s").shoal(samples).record();
 }

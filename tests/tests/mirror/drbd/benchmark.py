@@ -13,8 +13,11 @@ from nodes import Guest, until
 from stack import DATABASES, LEDGER, Stack, verification_result
 
 # Size of the volume whose copies are compared, and of its data. A comparison also reads the free space.
-COMPARED_BYTES = 2 << 30
-COMPARED_DATA_MIB = 128
+COMPARED_BYTES = 512 << 20
+COMPARED_DATA_MIB = 32
+# Default numbers of samples. Timeouts determine a failover, and the recovery from one takes minutes.
+PGBENCH_RUNS = 3
+FAILOVER_RUNS = 1
 # DRBD's defaults on loop files.
 PLAIN_DRBD = """set -e
 cd {volumes}; fallocate -l 160M .plain; fallocate -l 4M .plain-metadata
@@ -83,16 +86,16 @@ def transactions_per_second(lab, runs):
 
 def databases(lab):
     """Returns the samples of pgbench and of the failovers."""
-    runs = int(os.environ.get("SHOAL_BENCH_RUNS", 3))
+    runs = int(os.environ.get("SHOAL_BENCH_RUNS", "0"))
     stack = Stack(lab, "app", DATABASES.kinds)
     stack.start()
-    samples = transactions_per_second(lab, runs)
+    samples = transactions_per_second(lab, runs or PGBENCH_RUNS)
 
     with stack.writing():
         stack.settle()
         stack.move(stack.roles()[0])
         stack.settle()
-        for _ in range(runs):
+        for _ in range(runs or FAILOVER_RUNS):
             for name, fault in ("power", POWER_CUT), ("partition", PARTITION):
                 samples.setdefault(name, []).append(fail_over(stack, *fault)["postgres"])
     return samples
