@@ -77,7 +77,10 @@ def environment():
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     system = shell(". /etc/os-release && echo $PRETTY_NAME")
     # The version number does not tell a release from the development builds that follow it.
-    revision = shell("git describe --always --dirty --exclude '*'")
+    revision = shell("git describe --always --exclude '*'")
+    # A run rewrites the page, which must not set a part that is repeated apart from the others.
+    if shell("git status --porcelain --untracked-files=no -- . :!README.md :!docs"):
+        revision += "-dirty"
     cgroups = 2 if Path("/sys/fs/cgroup/cgroup.controllers").exists() else 1
     return {
         "Date": str(datetime.date.today()),
@@ -271,13 +274,16 @@ def timelines(results, figure, files):
     return image(files, name, f"Timeline: {title(figure)}", timeline(title(figure), runs))
 
 
-def labeled(results, figure, notes):
-    """Returns the figure with the number of its note, and a dagger unless it is from the newest run."""
+def is_from_newest_run(results, part):
     setups = results["environments"]
     newest = max(setups.values(), key=lambda setup: setup["Date"])
-    is_newest = all(setups[figure["part"]][key] == newest[key] for key in ("Shoal", "Machine"))
+    return all(setups[part][key] == newest[key] for key in ("Shoal", "Machine"))
+
+
+def labeled(results, figure, notes):
+    """Returns the figure with the number of its note, and a dagger unless it is from the newest run."""
     note = f" (note {notes.index(figure['note']) + 1})" if "note" in figure else ""
-    return figure | {"name": figure["name"] + note + ("" if is_newest else " †")}
+    return figure | {"name": figure["name"] + note + ("" if is_from_newest_run(results, figure["part"]) else " †")}
 
 
 def comparison_rows(results, figure):
@@ -317,7 +323,8 @@ def environments(results):
 
     yield "## Environment"
     for setup, parts in sorted(groups.items(), key=lambda group: dict(group[0])["Date"], reverse=True):
-        yield f"Parts: `{'`, `'.join(parts)}`"
+        if len(groups) > 1:
+            yield f"Parts: `{'`, `'.join(parts)}`"
         yield "\n".join(f"- **{key}:** {value}" for key, value in setup if value)
     if results["incomplete"]:
         yield f"These parts failed or were skipped: `{'`, `'.join(results['incomplete'])}`."
@@ -325,6 +332,8 @@ def environments(results):
 
 def page(results, files):
     """Yields the page's paragraphs, and adds its charts to `files`."""
+    if not all(is_from_newest_run(results, part) for part in results["environments"]):
+        yield "Rows marked † are from an earlier run in [another environment](#environment)."
     yield from summary(results)
     for name in dict.fromkeys(figure["section"] for figure in results["figures"]):
         yield from section(results, name, files)
