@@ -8,8 +8,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use ring::digest::{Context, SHA256, SHA512};
 use serde::{Deserialize, Serialize};
-use sha2::Digest as _;
 
 use shoal_files::truncate_text::excerpt;
 
@@ -138,19 +138,21 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// An incremental digest calculator.
+/// An incremental digest calculator. It uses `ring`, which has assembly for arm64 and for x86-64
+/// processors without SHA instructions.
 #[derive(Clone)]
-pub(crate) enum Hasher {
-    Sha256(sha2::Sha256),
-    Sha512(sha2::Sha512),
+pub(crate) struct Hasher {
+    algorithm: Algorithm,
+    context: Context,
 }
 
 impl Hasher {
     pub(crate) fn new(algorithm: Algorithm) -> Self {
-        match algorithm {
-            Algorithm::Sha256 => Self::Sha256(sha2::Sha256::new()),
-            Algorithm::Sha512 => Self::Sha512(sha2::Sha512::new()),
-        }
+        let context = Context::new(match algorithm {
+            Algorithm::Sha256 => &SHA256,
+            Algorithm::Sha512 => &SHA512,
+        });
+        Self { algorithm, context }
     }
 
     /// Creates a hasher for the algorithm of `expected`, defaulting to SHA-256.
@@ -158,19 +160,16 @@ impl Hasher {
         Self::new(expected.map_or(Algorithm::Sha256, Digest::algorithm))
     }
 
+    pub(crate) fn algorithm(&self) -> Algorithm {
+        self.algorithm
+    }
+
     pub(crate) fn update(&mut self, bytes: &[u8]) {
-        match self {
-            Self::Sha256(hasher) => hasher.update(bytes),
-            Self::Sha512(hasher) => hasher.update(bytes),
-        }
+        self.context.update(bytes);
     }
 
     pub(crate) fn finish(self) -> Digest {
-        let (algorithm, bytes) = match self {
-            Self::Sha256(hasher) => (Algorithm::Sha256, hasher.finalize().to_vec()),
-            Self::Sha512(hasher) => (Algorithm::Sha512, hasher.finalize().to_vec()),
-        };
-        Digest(format!("{}:{}", algorithm.name(), hex::encode(bytes)).into())
+        Digest(format!("{}:{}", self.algorithm.name(), hex::encode(self.context.finish())).into())
     }
 }
 
