@@ -4,6 +4,7 @@
 //! directory and file it is given. The caller publishes the result, and must do so only on success.
 
 mod attributes;
+mod compare;
 mod decompress;
 mod decompression_limit;
 mod dir_handles;
@@ -36,7 +37,7 @@ pub(crate) use shoal_files::free_space::{
     FreeSpaceGuard, has_free_space, shortfall, with_reclaimer,
 };
 pub(crate) use stream_bridge::Feed;
-pub(crate) use unpack::{Expected, Unpacked, unpack};
+pub(crate) use unpack::{Expected, Unpacked, is_unpacked_in, unpack};
 
 use crate::oci::digest::Digest;
 

@@ -1,29 +1,18 @@
 //! Creates an image from a container snapshot and its parent layers (`docker commit`).
+//!
+//! The new layer is stored like that of a build step: as files, without an archive.
 
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
-use std::sync::Arc;
-
-use bytes::Bytes;
-use flate2::write::GzEncoder;
 use serde_json::{Map, Value};
 use shoal_proto::spec::platform::Platform;
-use tokio::sync::mpsc;
 
-use crate::archive::import::import_layer;
 use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
-use crate::layer::{Feed, PackError, PackLimit, Unpacked, pack_untrusted};
 use crate::oci::image::Image;
 use crate::oci::manifest::ManifestError;
 use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::assemble::{self, Documents, LayerHistory};
-use crate::store::ingest::IngestError;
-use crate::store::{ImageStore, Inner, Lease};
-
-const BUFFER_SIZE: usize = 256 << 10;
-const CHANNEL_CAPACITY: usize = 8;
+use crate::store::{ImageStore, Lease, copy_layer};
 
 /// Options for committing a snapshot.
 #[derive(Debug, Clone, Default)]
@@ -58,12 +47,9 @@ impl ImageStore {
         options: CommitOptions,
     ) -> Result<Image, ImageError> {
         let id = snapshot.to_owned();
-        // Dropping the future does not stop the blocking thread, so the thread polls this handle.
-        let caller_alive = Arc::new(());
-        let caller_handle = Arc::downgrade(&caller_alive);
-        let should_continue = move || caller_handle.strong_count() > 0;
-
-        let committed = self.blocking(snapshot, move |store| {
+        let stop = CancelToken::default();
+        let _waiting = stop.drop_guard();
+        self.blocking(snapshot, move |store| {
             if let Some(named) = options.reference.as_ref().filter(|name| name.digest().is_some()) {
                 return Err(ImageError::TagRequired(named.clone()));
             }
@@ -74,13 +60,16 @@ impl ImageStore {
             let (snapshot, parents) = snapshot.ok_or_else(|| ImageError::NoSnapshot(id.clone()))?;
             let _parents = Lease::new(store, parents.layers.clone());
             let excluded: Vec<&str> = options.excluded.iter().map(String::as_str).collect();
-            let (layer, _lease) = pack_layer(store, &snapshot.upper, &excluded, should_continue)?;
-            // If the snapshot was removed during packing, the layer may be incomplete.
+            let staging = store.content.staging()?;
+            let files = staging.path().join("fs");
+            copy_layer(&snapshot.upper, &files, &excluded, &stop)?;
+            // If the snapshot was removed during the copy, the layer may be incomplete.
             if store.content.snapshot(&id).is_none() {
                 return Err(ImageError::NoSnapshot(id));
             }
 
-            let layers = [parents.layers, vec![layer.diff_id]].concat();
+            let (layer, _lease) = store.store_files(&files, || stop.check().is_ok())?;
+            let layers = [parents.layers, vec![layer]].concat();
             let step = LayerHistory {
                 created_by: &options.created_by,
                 author: &options.author,
@@ -97,11 +86,8 @@ impl ImageStore {
             store.keep_for_tags(&image, &names)?;
             tracing::info!(snapshot = id, id = %image, "snapshot committed");
             store.image(&image)?.ok_or_else(|| ImageError::NotFound(image.to_string()))
-        });
-
-        let committed = committed.await;
-        drop(caller_alive);
-        committed
+        })
+        .await
     }
 }
 
@@ -124,64 +110,6 @@ impl CommitOptions {
         };
         shoal_dockerfile::apply_changes(&mut run, &self.changes)?;
         config.insert("config".to_owned(), run.into());
-        Ok(())
-    }
-}
-
-/// Packs an overlayfs upper directory into a layer and returns it with a lease.
-fn pack_layer(
-    store: &Arc<Inner>,
-    upper: &Path,
-    excluded: &[&str],
-    should_continue: impl Fn() -> bool + Send,
-) -> Result<(Unpacked, Lease), ImageError> {
-    let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
-    let (packed, received) = std::thread::scope(|scope| {
-        let packing = scope.spawn(|| compress(upper, excluded, feed, should_continue));
-        let received = import_layer(store, source, CancelToken::default());
-        (packing.join(), received)
-    });
-    match (packed, received) {
-        (Ok(Ok(())), Ok(layer)) => Ok(layer),
-        // Prefer the receiver's error, such as a full disk, over the resulting broken pipe.
-        (_, Err(IngestError::Other(error))) => Err(error),
-        (Ok(Err(error)), _) => Err(error.into()),
-        (_, Err(IngestError::Content(source))) => Err(ImageError::Commit { source }),
-        (Err(_), _) => Err(ImageError::Interrupted(upper.display().to_string())),
-    }
-}
-
-fn compress(
-    upper: &Path,
-    excluded: &[&str],
-    feed: mpsc::Sender<Feed>,
-    should_continue: impl Fn() -> bool,
-) -> Result<(), PackError> {
-    let limit = PackLimit::new(upper, should_continue).map_err(PackError::at(Path::new("/")))?;
-    let chunks = BufWriter::with_capacity(BUFFER_SIZE, FeedWriter(feed));
-    let output = limit.wrap(GzEncoder::new(chunks, flate2::Compression::default()));
-    let packed = pack_untrusted(upper, excluded, output, |found| limit.check_file(found))?;
-    let done = packed
-        .into_inner()
-        .finish()
-        .and_then(|chunks| chunks.into_inner().map_err(|e| e.into_error()));
-    // On failure, the receiver has the more useful error.
-    if let Ok(FeedWriter(feed)) = done {
-        let _ = feed.blocking_send(Feed::End);
-    }
-    Ok(())
-}
-
-/// A blocking writer that sends its data to a feed channel.
-struct FeedWriter(mpsc::Sender<Feed>);
-
-impl Write for FeedWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Feed::Data(Bytes::copy_from_slice(bytes)));
-        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }

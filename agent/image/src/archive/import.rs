@@ -207,7 +207,7 @@ pub(crate) async fn send(
 
 /// Stores the stream as a layer without expected digests. The lease protects it until it is part of
 /// an image.
-pub(crate) fn import_layer(
+fn import_layer(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
     stop: CancelToken,

@@ -12,12 +12,12 @@ use shoal_files::platform::fd_path;
 use shoal_files::{Metadata, XattrPolicy};
 
 /// The xattr for a directory's default ACL, which new entries inherit as their access ACL (acl(5)).
-const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
-const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+pub(super) const DEFAULT_ACL: &str = "system.posix_acl_default";
+const ACCESS_ACL: &str = "system.posix_acl_access";
 
 /// Returns whether the entry has a default ACL, which files created in it would inherit.
 pub(super) fn has_default_acl(entry: &Entry) -> bool {
-    entry.xattrs.contains_key(DEFAULT_ACL)
+    entry.xattrs.contains_key(DEFAULT_ACL.as_bytes())
 }
 
 /// Removes inherited ACLs from `name`.

@@ -474,4 +474,4 @@ fn failed(path: &[u8], source: io::Error) -> ExtractError {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

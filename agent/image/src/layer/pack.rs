@@ -19,9 +19,9 @@ use super::path::{self, Name};
 use shoal_files::truncate_text::excerpt_bytes;
 
 /// The xattr that marks a renamed directory whose contents are in a lower layer.
-const REDIRECT: &str = "trusted.overlay.redirect";
+pub(super) const REDIRECT: &str = "trusted.overlay.redirect";
 /// The xattr that marks a metadata-only copy whose contents are in a lower layer.
-const METACOPY: &str = "trusted.overlay.metacopy";
+pub(super) const METACOPY: &str = "trusted.overlay.metacopy";
 
 /// Number of opened files per batch. Batching avoids a thread wakeup per file.
 const BATCH_SIZE: usize = 16;

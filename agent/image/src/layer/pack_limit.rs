@@ -44,13 +44,6 @@ pub(crate) struct LimitedWriter<'a, F, W> {
     output: W,
 }
 
-impl<F, W> LimitedWriter<'_, F, W> {
-    /// Returns the underlying writer.
-    pub(crate) fn into_inner(self) -> W {
-        self.output
-    }
-}
-
 impl<F: Fn() -> bool, W: Write> Write for LimitedWriter<'_, F, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !(self.limit.should_continue)() {

@@ -51,14 +51,15 @@ pub(super) struct FeedReader<'scope> {
 }
 
 impl<'scope> FeedReader<'scope> {
-    /// Creates a reader and spawns its blob writer thread in `scope`.
+    /// Creates a reader and spawns its blob writer thread in `scope`. Without a `blob`, that thread
+    /// only hashes.
     pub(super) fn new(
         scope: &'scope Scope<'scope, '_>,
         source: mpsc::Receiver<Feed>,
-        blob: File,
+        blob: Option<File>,
+        hasher: Hasher,
         want: Option<(Digest, u64)>,
     ) -> Self {
-        let hasher = Hasher::for_digest(want.as_ref().map(|(digest, _)| digest));
         let space = FreeSpaceGuard::new();
         let (batch_sender, batches) = sync_channel(MAX_QUEUED_BATCHES);
         let writer = scope.spawn(move || write_blob(&batches, blob, space, hasher));
@@ -172,14 +173,15 @@ impl<'scope> FeedReader<'scope> {
 /// Hashes all batches and writes them to `blob`. Returns the digest.
 fn write_blob(
     batches: &Receiver<Vec<Bytes>>,
-    mut blob: File,
+    mut blob: Option<File>,
     mut space: FreeSpaceGuard,
     mut hasher: Hasher,
 ) -> Result<Digest, LayerError> {
     for bytes in batches.iter().flatten() {
         hasher.update(&bytes);
+        let Some(blob) = &mut blob else { continue };
         space
-            .charge(&blob, bytes.len() as u64)
+            .charge(&*blob, bytes.len() as u64)
             .and_then(|()| blob.write_all(&bytes))
             .map_err(|error| LayerError::Store(error.into()))?;
     }

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Blocks are recycled. When one side fails, the other stops. Corrupt input is still read to the
-//! end, because a digest mismatch is the more useful error.
+//! end, because a digest mismatch is the more useful error. An uncompressed layer is hashed only
+//! once, because its blob is its archive.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read};
@@ -18,6 +19,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use shoal_proto::panic_scope::catch;
 use tokio::sync::mpsc;
 
+use super::compare::has_files;
 use super::decompress::{Compression, PEEK_LEN};
 use super::extract::{ExtractError, extract};
 use super::stream_bridge::{Feed, FeedReader};
@@ -63,10 +65,35 @@ pub(crate) fn unpack(
     root: &Path,
     expected: Expected,
 ) -> Result<Unpacked, LayerError> {
+    let (decoded, diff_id, content) =
+        read_layer(feed, Some(blob), expected, |archive| extract(archive, root))?;
+    let Decoded { blob, size: blob_size, compression } = decoded;
+    Ok(Unpacked { blob, blob_size, diff_id, compression, content })
+}
+
+/// Returns true if `feed` has the expected digests and unpacking it would reproduce `root`. Writes
+/// nothing. False does not prove damage (see [`super::compare`]).
+pub(crate) fn is_unpacked_in(feed: mpsc::Receiver<Feed>, root: &Path, expected: Expected) -> bool {
+    let stop = expected.stop.clone();
+    let compare = |archive: &mut Archive<BlockReader>| Ok(has_files(root, archive, &stop));
+    read_layer(feed, None, expected, compare).is_ok_and(|(_, _, is_same)| is_same)
+}
+
+/// Passes the archive in `feed` to `consume`, which must drain it, and verifies the digests.
+/// Returns the blob's description, the diff ID and the result of `consume`.
+fn read_layer<T>(
+    feed: mpsc::Receiver<Feed>,
+    blob: Option<File>,
+    expected: Expected,
+    consume: impl FnOnce(&mut Archive<BlockReader>) -> Result<T, ExtractError>,
+) -> Result<(Decoded, Digest, T), LayerError> {
     // Decompressed blocks go to the extractor, which sends their buffers back for reuse.
     let (block_sender, block_receiver) = sync_channel(BLOCKS);
     let (recycle_sender, recycle_receiver) = channel();
     let diff_id = expected.diff_id;
+    let hasher = Hasher::for_digest(diff_id.as_ref());
+    let blob_hasher = Hasher::for_digest(expected.blob.as_ref().map(|(digest, _)| digest));
+    let has_one_algorithm = hasher.algorithm() == blob_hasher.algorithm();
 
     // A disk error aborts the transfer immediately unless a digest is expected. Corrupt data can
     // also cause disk errors, and the digest shows whether the sender is at fault.
@@ -78,22 +105,20 @@ pub(crate) fn unpack(
     };
 
     let (decoded, extracted) = std::thread::scope(|scope| {
-        let reader = FeedReader::new(scope, feed, blob, expected.blob);
+        let reader = FeedReader::new(scope, feed, blob, blob_hasher, expected.blob);
         let decoder = scope.spawn(|| {
             // Move the channel ends into this thread instead of borrowing them. The sender is
             // then dropped when decoding ends, which unblocks the extractor.
             let (block_sender, recycle_receiver) = (block_sender, recycle_receiver);
             // A panic in a decompressor fails only this layer.
-            catch(|| decode(reader, &block_sender, &recycle_receiver, should_abort))
-                .unwrap_or(Err(LayerError::Stopped))
+            catch(|| {
+                decode(reader, has_one_algorithm, &block_sender, &recycle_receiver, should_abort)
+            })
+            .unwrap_or(Err(LayerError::Stopped))
         });
-        let blocks = BlockReader::new(
-            block_receiver,
-            recycle_sender,
-            diff_id.as_ref(),
-            expected.stop.clone(),
-        );
-        let extracted = untar(blocks, root, &disk_failed);
+        let blocks =
+            BlockReader::new(block_receiver, recycle_sender, hasher, expected.stop.clone());
+        let extracted = untar(blocks, consume, &disk_failed);
         (decoder.join().unwrap_or(Err(LayerError::Stopped)), extracted)
     });
 
@@ -109,17 +134,10 @@ pub(crate) fn unpack(
         (Ok(decoded), Ok(extracted)) => (decoded, extracted),
     };
 
+    let got = extracted.diff_id.unwrap_or_else(|| decoded.blob.clone());
     match diff_id {
-        Some(want) if want != extracted.diff_id => {
-            Err(LayerError::DiffId { want, got: extracted.diff_id })
-        }
-        _ => Ok(Unpacked {
-            blob: decoded.blob,
-            blob_size: decoded.size,
-            compression: decoded.compression,
-            diff_id: extracted.diff_id,
-            content: extracted.content,
-        }),
+        Some(want) if want != got => Err(LayerError::DiffId { want, got }),
+        _ => Ok((decoded, got, extracted.output)),
     }
 }
 
@@ -129,21 +147,27 @@ struct Decoded {
     compression: Compression,
 }
 
-struct Extracted {
-    diff_id: Digest,
-    content: u64,
+struct Extracted<T> {
+    /// The digest of the archive, or `None` if it is that of the blob.
+    diff_id: Option<Digest>,
+    output: T,
 }
 
-/// A block of decompressed data, or the verified end of the stream.
+/// A message from the decoder to the extractor.
 enum Block {
+    /// The diff ID equals the blob's digest, so the data that follows needs no hashing.
+    SameAsBlob,
     /// A buffer and the number of valid bytes in it.
     Data(Vec<u8>, usize),
+    /// The verified end of the stream.
     End,
 }
 
-/// Decompresses the feed into blocks, and then verifies the compressed blob.
+/// Decompresses the feed into blocks, and then verifies the compressed blob. `has_one_algorithm`
+/// tells whether the blob's digest and the diff ID use the same algorithm.
 fn decode(
     mut feed: FeedReader<'_>,
+    has_one_algorithm: bool,
     block_sender: &SyncSender<Block>,
     recycle_receiver: &Receiver<Vec<u8>>,
     should_abort: impl Fn() -> bool,
@@ -153,6 +177,10 @@ fn decode(
         .map_err(|_| LayerError::Stopped)
         .and_then(Compression::detect)
         .and_then(|compression| {
+            if compression == Compression::None && has_one_algorithm {
+                // If the extractor has stopped, `pump` notices.
+                let _ = block_sender.send(Block::SameAsBlob);
+            }
             Ok((compression, pump(&mut feed, compression, block_sender, recycle_receiver)?))
         });
     if should_abort() {
@@ -207,23 +235,23 @@ fn pump(
     }
 }
 
-fn untar(
+fn untar<T>(
     reader: BlockReader,
-    root: &Path,
+    consume: impl FnOnce(&mut Archive<BlockReader>) -> Result<T, ExtractError>,
     disk_failed: &AtomicBool,
-) -> Result<Extracted, LayerError> {
+) -> Result<Extracted<T>, LayerError> {
     let mut archive = Archive::new(reader);
-    let content = extract(&mut archive, root).map_err(LayerError::from).inspect_err(|error| {
+    let output = consume(&mut archive).map_err(LayerError::from).inspect_err(|error| {
         disk_failed.store(error.local_io_error().is_some(), Ordering::Release);
     })?;
-    Ok(Extracted { diff_id: archive.into_source().hasher.finish(), content })
+    Ok(Extracted { diff_id: archive.into_source().hasher.map(Hasher::finish), output })
 }
 
 /// A reader that hashes the decompressed blocks as they arrive.
 struct BlockReader {
     block_receiver: Receiver<Block>,
     recycle_sender: Sender<Vec<u8>>,
-    hasher: Hasher,
+    hasher: Option<Hasher>,
     current: Vec<u8>,
     position: usize,
     length: usize,
@@ -235,14 +263,13 @@ impl BlockReader {
     fn new(
         block_receiver: Receiver<Block>,
         recycle_sender: Sender<Vec<u8>>,
-        diff_id: Option<&Digest>,
+        hasher: Hasher,
         stop: CancelToken,
     ) -> Self {
-        let hasher = Hasher::for_digest(diff_id);
         Self {
             block_receiver,
             recycle_sender,
-            hasher,
+            hasher: Some(hasher),
             current: Vec::new(),
             position: 0,
             length: 0,
@@ -255,7 +282,7 @@ impl BlockReader {
 impl BufRead for BlockReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         self.stop.check().map_err(io::Error::other)?;
-        if self.position == self.length && !self.ended {
+        while self.position == self.length && !self.ended {
             let consumed = std::mem::take(&mut self.current);
             self.position = 0;
             self.length = 0;
@@ -265,8 +292,11 @@ impl BufRead for BlockReader {
             }
 
             match self.block_receiver.recv() {
+                Ok(Block::SameAsBlob) => self.hasher = None,
                 Ok(Block::Data(block, length)) => {
-                    self.hasher.update(&block[..length]);
+                    if let Some(hasher) = &mut self.hasher {
+                        hasher.update(&block[..length]);
+                    }
                     self.current = block;
                     self.length = length;
                 }

@@ -2,7 +2,7 @@
 //!
 //! The next build step needs a layer immediately, but its digest only at the end. The files are
 //! therefore stored under a temporary ID ([`Inner::adopt_layer`]) and hashed in the background
-//! ([`Inner::hash_layer`]).
+//! ([`Inner::hash_layer`]). A commit needs the digest at once ([`Inner::store_files`]).
 //!
 //! No blob is stored at first. Packing is deterministic, so the archive is regenerated and verified
 //! on demand ([`Inner::open_layer`]). A push stores the compressed blob
@@ -20,9 +20,10 @@ use flate2::write::GzEncoder;
 use shoal_files::{atomic, kind};
 
 use super::content::{Content, Description, Layer, LayerBlob, State};
+use super::ingest::{IngestError, receive_file};
 use super::{Inner, Lease};
 use crate::error::{ImageError, is_full};
-use crate::layer::{Compression, FreeSpaceGuard, PackError, PackLimit, pack_trusted};
+use crate::layer::{Compression, Expected, FreeSpaceGuard, PackError, PackLimit, pack_trusted};
 use crate::oci::digest::{Algorithm, Digest, Hasher};
 use crate::progress::Counter;
 
@@ -41,7 +42,8 @@ impl Inner {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let temporary_id = Digest::of(format!("layer {number:x} of {}", now.as_nanos()).as_bytes());
         let lease = Lease::new(self, vec![temporary_id.clone()]);
-        self.content.adopt_files(number, &temporary_id, files)?;
+        let unhashed = built_layer(number, &temporary_id, 0, 0);
+        self.content.adopt_files(&temporary_id, unhashed, files)?;
         Ok((temporary_id, lease))
     }
 
@@ -60,20 +62,44 @@ impl Inner {
         let root = self.content.layer_files(temporary_id);
         let root =
             root.ok_or_else(|| ImageError::ContentMissing { content: temporary_id.clone() })?;
-        let limit = PackLimit::new(&root, should_continue);
-        let limit = limit.map_err(|error| ImageError::io("read", &root, error))?;
-        let size = Cell::new(0);
-        let visit_file = |found: &mut rustix::fs::Stat| {
-            limit.check_file(found);
-            if kind(found) == rustix::fs::FileType::RegularFile {
-                size.set(size.get() + u64::try_from(found.st_size).unwrap_or(0));
-            }
-        };
-        let packed = pack_trusted(&root, hashing_writer(limit.wrap(io::sink())), visit_file)?;
-        let (diff_id, length, _) = finish(packed).map_err(|e| ImageError::io("read", &root, e))?;
+        let HashedFiles { diff_id, size, length } = hash_files(&root, should_continue)?;
         let lease = Lease::new(self, vec![diff_id.clone()]);
-        self.content.name_layer(temporary_id, &diff_id, size.get(), length)?;
+        self.content.name_layer(temporary_id, &diff_id, size, length)?;
         Ok((diff_id, lease))
+    }
+
+    /// Hashes the directory `files` and moves it into the store, unless an identical layer exists.
+    /// Returns the diff ID and a lease. The requirements of [`Self::adopt_layer`] and the errors of
+    /// [`Self::hash_layer`] apply.
+    pub(crate) fn store_files(
+        self: &Arc<Self>,
+        files: &Path,
+        should_continue: impl Fn() -> bool,
+    ) -> Result<(Digest, Lease), ImageError> {
+        let HashedFiles { diff_id, size, length } = hash_files(files, should_continue)?;
+        let lease = Lease::new(self, vec![diff_id.clone()]);
+
+        if self.content.layer_files(&diff_id).is_none() {
+            let layer = built_layer(self.content.number(), &diff_id, size, length);
+            self.content.adopt_files(&diff_id, layer, files)?;
+        } else if self.content.needs_layer(&diff_id) {
+            self.repair_from(files)?;
+        }
+        Ok((diff_id, lease))
+    }
+
+    /// Repairs a leased layer from an intact copy of its files, as loading its archive would.
+    fn repair_from(&self, files: &Path) -> Result<(), ImageError> {
+        let staging = self.content.staging()?;
+        let path = staging.path().join("archive");
+        let output = GuardedFile::new(&path).map_err(|e| ImageError::io("write", &path, e))?;
+        pack_trusted(files, BufWriter::with_capacity(BUFFER_SIZE, output), |_| ())?;
+
+        match receive_file(&self.content, &path, Expected::default()) {
+            Ok(staged) => staged.commit(&self.content).map(drop),
+            Err(IngestError::Content(source)) => Err(ImageError::Commit { source }),
+            Err(IngestError::Other(error)) => Err(error),
+        }
     }
 
     /// Opens the layer's archive described by `blob`, packing it if necessary.
@@ -242,18 +268,17 @@ impl Content {
         freed
     }
 
-    /// Moves `files` into the store as the layer `number`, registered under the temporary ID
-    /// `name`.
-    fn adopt_files(&self, number: u64, name: &Digest, files: &Path) -> Result<(), ImageError> {
+    /// Moves `files` into the store as `layer`, unless a layer is already registered as `name`.
+    fn adopt_files(&self, name: &Digest, layer: Layer, files: &Path) -> Result<(), ImageError> {
         let staging = self.staging()?;
         let moved = fs::rename(files, staging.path().join("fs"));
         moved.map_err(|error| ImageError::io("move", files, error))?;
-        let blob = LayerBlob { digest: name.clone(), size: 0, compression: Compression::None };
-        let layer =
-            Layer { number, size: 0, blob, is_built: true, is_damaged: false, retain_until: None };
         write_description(staging.path(), name, &layer)?;
-        let target = self.layout().layer(number);
+        let target = self.layout().layer(layer.number);
         let mut state = self.state();
+        if state.layers.contains_key(name) {
+            return Ok(());
+        }
         fs::rename(staging.path(), &target).map_err(|e| ImageError::io("create", &target, e))?;
         state.layers.insert(name.clone(), layer);
         Ok(())
@@ -273,10 +298,7 @@ impl Content {
         if state.layers.contains_key(diff_id) {
             return Ok(());
         }
-        let blob =
-            LayerBlob { digest: diff_id.clone(), size: length, compression: Compression::None };
-        let layer =
-            Layer { number, size, blob, is_built: true, is_damaged: false, retain_until: None };
+        let layer = built_layer(number, diff_id, size, length);
         write_description(&self.layout().layer(layer.number), diff_id, &layer)?;
         state.layers.insert(diff_id.clone(), layer);
         Ok(())
@@ -311,6 +333,39 @@ impl Content {
         layer.blob = blob;
         Ok(())
     }
+}
+
+/// The digest and sizes of a directory that is packed as a layer.
+pub(super) struct HashedFiles {
+    pub(super) diff_id: Digest,
+    /// The total file size in bytes.
+    size: u64,
+    /// The archive size in bytes.
+    length: u64,
+}
+
+/// Hashes the archive of a directory that no other process can modify, without writing it.
+pub(super) fn hash_files(
+    root: &Path,
+    should_continue: impl Fn() -> bool,
+) -> Result<HashedFiles, ImageError> {
+    let limit = PackLimit::new(root, should_continue).map_err(PackError::at(Path::new("/")))?;
+    let size = Cell::new(0);
+    let visit_file = |found: &mut rustix::fs::Stat| {
+        limit.check_file(found);
+        if kind(found) == rustix::fs::FileType::RegularFile {
+            size.set(size.get() + u64::try_from(found.st_size).unwrap_or(0));
+        }
+    };
+    let packed = pack_trusted(root, hashing_writer(limit.wrap(io::sink())), visit_file)?;
+    let (diff_id, length, _) = finish(packed).map_err(|e| ImageError::io("read", root, e))?;
+    Ok(HashedFiles { diff_id, size: size.get(), length })
+}
+
+/// Describes a layer that has no blob. `length` is the archive size in bytes.
+fn built_layer(number: u64, diff_id: &Digest, size: u64, length: u64) -> Layer {
+    let blob = LayerBlob { digest: diff_id.clone(), size: length, compression: Compression::None };
+    Layer { number, size, blob, is_built: true, is_damaged: false, retain_until: None }
 }
 
 /// Serializes a layer's `layer.json`.

@@ -71,16 +71,22 @@ pub(crate) fn receive_file(
     file: &Path,
     expected: Expected,
 ) -> Result<StagedLayer, IngestError> {
-    let io = |error| ImageError::io("read", file, error);
-    let mut data = File::open(file).map_err(io)?;
+    let received = feed_file(file, |source| receive(content, source, expected));
+    received.map_err(|error| ImageError::io("read", file, error))?
+}
+
+/// Streams a file to `consume`, reading ahead on another thread.
+pub(super) fn feed_file<T>(
+    file: &Path,
+    consume: impl FnOnce(mpsc::Receiver<Feed>) -> T,
+) -> io::Result<T> {
+    let data = File::open(file)?;
     let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
-    let (read, received) = std::thread::scope(|scope| {
-        let reading = scope.spawn(move || pump(&mut data, &feed));
-        let received = receive(content, source, expected);
-        (reading.join().unwrap_or(Ok(())), received)
-    });
-    read.map_err(io)?;
-    received
+    std::thread::scope(|scope| {
+        let reading = scope.spawn(move || pump(data, &feed));
+        let consumed = consume(source);
+        reading.join().unwrap_or(Ok(())).map(|()| consumed)
+    })
 }
 
 /// Streams `data` into `feed` from a blocking thread. A closed receiver is not an error, because it

@@ -1,12 +1,14 @@
 //! Verifies stored images against their digests.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
-use crate::layer::{Expected, pack_without_dir_times};
+use crate::layer::{Expected, is_unpacked_in, pack_without_dir_times};
 use crate::oci::digest::{Algorithm, Digest, Hasher};
-use crate::store::ingest::{IngestError, receive_file};
+use crate::store::built_layers::hash_files;
+use crate::store::ingest::{IngestError, feed_file, receive_file};
 use crate::store::{ImageStore, Inner, Lease};
 
 /// A corruption found in an image.
@@ -20,8 +22,8 @@ pub struct Damage {
 
 impl ImageStore {
     /// Verifies the metadata, layer blobs and unpacked files of one image, or of all images if
-    /// `name` is `None`. This takes as long as unpacking and needs space for one layer. Dropping
-    /// the future cancels it.
+    /// `name` is `None`. A layer that is damaged or has an unusual archive is unpacked again, which
+    /// needs space for that layer. Dropping the future cancels it.
     ///
     /// # Errors
     ///
@@ -95,13 +97,13 @@ impl Inner {
 
         if !self.content.has_blob(&blob.digest) {
             // A locally built layer has no blob, so verify it by packing its files.
-            let same = self.open_layer(diff_id, &blob).map(drop);
-            return match same {
-                Err(ImageError::ContentMissing { .. } | ImageError::Pack(_)) => Ok(Some(format!(
-                    "the files of layer {diff_id} have changed since it was built"
-                ))),
-                same => same.map(|()| None),
+            let is_same = match hash_files(&root, || stop.check().is_ok()) {
+                Ok(hashed) => hashed.diff_id == *diff_id,
+                Err(ImageError::Pack(_)) => false,
+                Err(error) => return Err(error),
             };
+            let damage = || format!("the files of layer {diff_id} have changed since it was built");
+            return Ok((!is_same).then(damage));
         }
 
         let expected = Expected {
@@ -110,7 +112,24 @@ impl Inner {
             stop: stop.clone(),
         };
         let archive = self.content.layout().blob(&blob.digest);
-        let unpacked = match receive_file(&self.content, &archive, expected) {
+        let compare = |feed| is_unpacked_in(feed, &root, expected.clone());
+        if feed_file(&archive, compare).unwrap_or(false) {
+            return Ok(None);
+        }
+        self.compare_with_new_copy(diff_id, &archive, &root, expected)
+    }
+
+    /// Unpacks a layer's archive again, and describes how the archive or the stored files in `root`
+    /// are damaged, if they are.
+    fn compare_with_new_copy(
+        &self,
+        diff_id: &Digest,
+        archive: &Path,
+        root: &Path,
+        expected: Expected,
+    ) -> Result<Option<String>, ImageError> {
+        let stop = &expected.stop.clone();
+        let unpacked = match receive_file(&self.content, archive, expected) {
             Ok(unpacked) => unpacked,
             Err(IngestError::Other(ImageError::Io { path, source, .. })) if path == archive => {
                 return Ok(Some(format!("the archive of layer {diff_id}: {source}")));
@@ -121,13 +140,12 @@ impl Inner {
             }
         };
 
-        // Compare the stored files with those that were just unpacked from the archive.
-        let digest = |root| {
+        let digest = |root: &Path| {
             let packed =
                 pack_without_dir_times(root, HashingWriter(Hasher::new(Algorithm::Sha256), stop));
             packed.map(|hashed| hashed.0.finish())
         };
-        match (digest(&root), digest(&unpacked.root())) {
+        match (digest(root), digest(&unpacked.root())) {
             (Ok(stored), Ok(fresh)) if stored == fresh => Ok(None),
             (Err(error), _) => Ok(Some(format!("the files of layer {diff_id}: {error}"))),
             _ => Ok(Some(format!("the files of layer {diff_id} do not match its archive"))),

@@ -71,6 +71,27 @@ async fn commit_captures_container_changes() {
 }
 
 #[tokio::test]
+async fn commit_stores_no_archive_and_repairs_an_identical_layer() {
+    if skip_without_root() {
+        return;
+    }
+    let store = Store::new().await;
+    let base = base(&store).await;
+    let snapshot = store.store.prepare_snapshot("c", &base).await.unwrap();
+    fs::write(snapshot.upper.join("new"), "x").unwrap();
+    let image = store.store.commit("c", CommitOptions::default()).await.unwrap();
+    // Each image has a config and a manifest, and only the base has an archive.
+    store.wait_for_cleanup(2, 5).await;
+
+    let file = store.layers(&image).await[0].join("new");
+    fs::write(&file, "y").unwrap();
+    assert_eq!(store.store.verify(None).await.unwrap().len(), 1);
+    store.store.commit("c", CommitOptions::default()).await.unwrap();
+    assert_eq!(read(&file), "x");
+    assert_eq!(store.store.verify(None).await.unwrap(), []);
+}
+
+#[tokio::test]
 async fn failed_commit_leaves_no_files() {
     if skip_without_root() {
         return;

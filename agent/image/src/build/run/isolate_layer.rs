@@ -15,7 +15,7 @@
 //! digest, so a leftover socket could hide a file in another image.
 
 use std::fs::DirBuilder;
-use std::io::{self, BufReader, BufWriter};
+use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -29,12 +29,9 @@ use shoal_proto::backoff::Backoff;
 
 use super::{Command, CommandMount, MountSource, NetworkMode};
 use crate::concurrency::cancel::CancelToken;
-use crate::error::{ImageError, is_full};
-use crate::layer::{Archive, LayerError, PackLimit, extract_layer, pack_untrusted};
-use crate::store::{Inner, Snapshot, Staging};
+use crate::error::ImageError;
+use crate::store::{Inner, Snapshot, Staging, copy_layer};
 
-/// Buffer size in bytes for copying a layer.
-const BUFFER_SIZE: usize = 256 << 10;
 /// How long to wait for the kernel to tear down a mount after its last process exits.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Marker in the work directory of a volatile overlay. The kernel refuses to reuse the directory
@@ -75,7 +72,7 @@ impl IsolatedLayer {
         tracing::info!(path = %snapshot.upper.display(), reason, "copying layer to isolate it");
         let staging = store.content.staging()?;
         let path = staging.path().join("fs");
-        copy(&snapshot.upper, &path, stop)?;
+        copy_layer(&snapshot.upper, &path, &[], stop)?;
         Ok(Self { path, _copy: Some(staging) })
     }
 
@@ -149,43 +146,6 @@ fn probe_overlay(work: &Path, upper: &Path, lower: &Path) -> io::Result<()> {
     // Tearing down a writable overlay would sync the whole filesystem.
     fsconfig_set_flag(&system, "ro")?;
     Ok(fsconfig_create(&system)?)
-}
-
-/// Copies a layer by packing and extracting it, so that it matches a pulled layer. Concurrent
-/// writes may or may not be included.
-fn copy(from: &Path, to: &Path, stop: &CancelToken) -> Result<(), ImageError> {
-    let io = |error| ImageError::io("copy", from, error);
-    DirBuilder::new().mode(0o755).create(to).map_err(io)?;
-    let (reader, writer) = io::pipe().map_err(io)?;
-
-    let (packed, extracted) = thread::scope(|scope| {
-        let packing = scope.spawn(move || {
-            let limit = PackLimit::new(from, || stop.check().is_ok());
-            let limit = limit.map_err(|error| ImageError::io("read", from, error))?;
-            let output = BufWriter::with_capacity(BUFFER_SIZE, limit.wrap(writer));
-            let packed = pack_untrusted(from, &[], output, |found| limit.check_file(found));
-            packed.map(drop).map_err(ImageError::from)
-        });
-        let mut archive = Archive::new(BufReader::with_capacity(BUFFER_SIZE, reader));
-        let extracted = extract_layer(&mut archive, to).map_err(LayerError::from);
-        // Close the pipe so that the packing thread does not block forever.
-        drop(archive);
-        (packing.join(), extracted)
-    });
-
-    match (packed, extracted) {
-        (Ok(Ok(())), Ok(_)) => Ok(()),
-        // A disk error during extraction closes the pipe, so it explains any packing error.
-        (_, Err(source)) if source.local_io_error().is_some() => {
-            match source.local_io_error().is_some_and(is_full) {
-                true => Err(ImageError::DiskFull { path: to.to_owned() }),
-                false => Err(ImageError::Commit { source }),
-            }
-        }
-        (Ok(Err(error)), _) => Err(error),
-        (_, Err(source)) => Err(ImageError::Commit { source }),
-        (Err(_), _) => Err(ImageError::Interrupted(from.display().to_string())),
-    }
 }
 
 #[cfg(test)]

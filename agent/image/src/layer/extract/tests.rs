@@ -9,10 +9,16 @@ use crate::layer::pack_trusted;
 
 /// An archive builder that accepts the unsafe names that `tar::Builder` rejects.
 #[derive(Default)]
-struct Raw(Vec<u8>);
+pub(in crate::layer) struct Raw(pub(in crate::layer) Vec<u8>);
 
 impl Raw {
-    fn entry(mut self, kind: u8, path: &[u8], link: &[u8], data: &[u8]) -> Self {
+    pub(in crate::layer) fn entry(
+        mut self,
+        kind: u8,
+        path: &[u8],
+        link: &[u8],
+        data: &[u8],
+    ) -> Self {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(tar::EntryType::new(kind));
         header.set_mode(if kind == b'5' { 0o755 } else { 0o644 });
@@ -33,24 +39,24 @@ impl Raw {
         Self(std::mem::take(&mut self.0))
     }
 
-    fn dir(self, path: &str) -> Self {
+    pub(in crate::layer) fn dir(self, path: &str) -> Self {
         self.entry(b'5', path.as_bytes(), b"", b"")
     }
 
-    fn file(self, path: &str, data: &str) -> Self {
+    pub(in crate::layer) fn file(self, path: &str, data: &str) -> Self {
         self.entry(b'0', path.as_bytes(), b"", data.as_bytes())
     }
 
-    fn symlink(self, path: &str, target: &str) -> Self {
+    pub(in crate::layer) fn symlink(self, path: &str, target: &str) -> Self {
         self.entry(b'2', path.as_bytes(), target.as_bytes(), b"")
     }
 
-    fn hard_link(self, path: &str, target: &str) -> Self {
+    pub(in crate::layer) fn hard_link(self, path: &str, target: &str) -> Self {
         self.entry(b'1', path.as_bytes(), target.as_bytes(), b"")
     }
 
     /// Adds a pax header for the next entry.
-    fn pax(self, key: &str, value: &[u8]) -> Self {
+    pub(in crate::layer) fn pax(self, key: &str, value: &[u8]) -> Self {
         let body = [key.as_bytes(), b"=", value, b"\n"].concat();
         let digits = (1..).find(|n| (body.len() + 1 + n).to_string().len() == *n).unwrap();
         let length = (body.len() + 1 + digits).to_string();
@@ -72,7 +78,7 @@ impl Raw {
         (dir, result)
     }
 
-    fn unpacked(self) -> TempDir {
+    pub(in crate::layer) fn unpacked(self) -> TempDir {
         let (dir, result) = self.unpack();
         result.unwrap();
         dir

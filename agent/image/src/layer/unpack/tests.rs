@@ -113,6 +113,26 @@ fn corruption_is_reported_as_digest_mismatch() {
 }
 
 #[test]
+fn diff_id_of_an_uncompressed_layer_is_checked() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
+    let tar = archive(b"x");
+    let sha512 = |bytes: &[u8]| {
+        let mut hasher = Hasher::new(crate::oci::digest::Algorithm::Sha512);
+        hasher.update(bytes);
+        hasher.finish()
+    };
+    for (diff_id, is_valid) in
+        [(sha512(&tar), true), (sha512(b"other"), false), (Digest::of(b"other"), false)]
+    {
+        let expected = Expected { diff_id: Some(diff_id.clone()), ..expected(&tar, &tar) };
+        let (result, _dir) = run(&tar, 600, true, expected);
+        assert_eq!(result.is_ok(), is_valid, "{diff_id}: {result:?}");
+    }
+}
+
+#[test]
 fn lengths_are_checked() {
     let tar = archive(b"x");
     let longer = [&tar[..], b"more"].concat();
