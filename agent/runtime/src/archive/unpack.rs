@@ -66,22 +66,30 @@ pub(super) fn unpack(
 fn replace(
     dir: &SafeDir,
     name: &OsStr,
-    create: impl FnOnce(&OsStr) -> io::Result<bool>,
+    kind: Kind,
+    mut create: impl FnMut(&OsStr) -> io::Result<bool>,
 ) -> io::Result<()> {
     let temp_name = format!("{TEMP_PREFIX}{}", std::process::id());
     let remove = || unlinkat(dir, temp_name.as_str(), AtFlags::empty());
-    // Remove any leftover of a killed helper with the same PID.
-    match remove() {
-        Ok(()) | Err(Errno::NOENT) => {}
-        Err(error) => return Err(error.into()),
-    }
-    let result = create(OsStr::new(&temp_name)).and_then(|is_created| match is_created {
+
+    let created = match create(OsStr::new(&temp_name)) {
+        // A killed helper with the same PID has left its file behind.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            remove()?;
+            create(OsStr::new(&temp_name))
+        }
+        created => created,
+    };
+    let result = created.and_then(|is_created| match is_created {
         true => Ok(renameat(dir, temp_name.as_str(), dir, name)?),
         false => Ok(()),
     });
+
     // The temporary name remains after an error, or if both names are hard links to one file
     // (rename(2)).
-    let _ = remove();
+    if result.is_err() || kind == Kind::HardLink {
+        let _ = remove();
+    }
     result
 }
 
@@ -212,7 +220,7 @@ impl Unpacker<'_> {
             }
             None => self.create_entry(&dir, temp_name, &entry, archive),
         };
-        replace(&dir, name, create).map_err(failed)
+        replace(&dir, name, entry.kind, create).map_err(failed)
     }
 
     /// Creates a non-directory entry. Returns false if it was skipped.
@@ -391,6 +399,30 @@ mod tests {
         let mut value = [0; VALUE.len()];
         rustix::fs::getxattr(at("own/file"), "user.note", &mut value[..]).unwrap();
         assert_eq!(value, VALUE);
+    }
+
+    #[test]
+    fn leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = PathResolver::new(SafeDir::from_path(dir.path()).unwrap());
+        let leftover = dir.path().join(format!("{TEMP_PREFIX}{}", std::process::id()));
+        fs::write(&leftover, "of a killed helper").unwrap();
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = Header::new_gnu();
+        header.set_size(3);
+        header.set_mode(0o640);
+        archive.append_data(&mut header, "file", &b"new"[..]).unwrap();
+        // The second link is renamed onto its own inode.
+        header.set_entry_type(EntryType::Link);
+        header.set_size(0);
+        for _ in 0..2 {
+            archive.append_link(&mut header, "link", "file").unwrap();
+        }
+
+        let archive = archive.into_inner().unwrap();
+        unpack(&root, Path::new("/"), false, None, true, &archive[..]).unwrap();
+        assert_eq!(fs::read(dir.path().join("link")).unwrap(), b"new");
+        assert!(!leftover.exists());
     }
 
     #[test]
