@@ -1,5 +1,5 @@
 //! Keeps a rollback from reverting variables that may be passwords: the stored variables of a Git
-//! source, and the secret variables of a stack from files.
+//! source, the secret variables of a stack from files, and the passwords in its services' environments.
 //!
 //! A spec does not record where a variable was interpolated. An earlier value is therefore replaced
 //! only where the current spec has the current value between the same characters. That keeps
@@ -8,6 +8,7 @@
 //! A variable is left alone if it would be inserted more often than it occurs now, or if that exceeds
 //! the [`Limits`]. The review then reports its reversal.
 
+mod literals;
 pub(crate) mod references;
 #[cfg(test)]
 mod tests;
@@ -67,6 +68,15 @@ struct Occurrences {
     count: usize,
 }
 
+/// What gives a variable its value.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Supplier {
+    /// The stack's source, from which the value is interpolated into any field.
+    Source,
+    /// The environment of a service.
+    Environment,
+}
+
 /// A variable whose value in an earlier revision differs from the deployed value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChangedVariable<'a> {
@@ -74,6 +84,7 @@ pub(crate) struct ChangedVariable<'a> {
     pub(crate) name: &'a str,
     earlier: &'a str,
     current: &'a str,
+    supplier: Supplier,
 }
 
 impl ChangedVariable<'_> {
@@ -159,6 +170,11 @@ impl ChangedVariable<'_> {
     ) -> Result<(), Exhausted> {
         let mut result = Ok(());
         texts::edit(spec, &mut |path, text| {
+            // A tag that has changed in the same way as a literal value does not come from it.
+            if self.supplier == Supplier::Environment && path == texts::IMAGE {
+                return text.to_owned();
+            }
+
             let counterpart = current.and_then(|fields| fields.get(path)).map(String::as_str);
             match (self.kept_in(text, counterpart, known, growth), counterpart) {
                 // The earlier digest would override a kept tag.
@@ -244,8 +260,12 @@ impl ChangedVariable<'_> {
         Ok(spec)
     }
 
-    /// Records in `source` that the variable has its current value.
+    /// Records in `source` that the variable has its current value, if the source supplies it.
     pub(crate) fn keep_in_source(&self, source: &mut StackSource) {
+        if self.supplier == Supplier::Environment {
+            return;
+        }
+
         source.file_variables.remove(self.name);
         let values = match &mut source.project {
             Some(project) => &mut project.variables,
@@ -342,21 +362,58 @@ fn guarded_names<'a>(store: &'a Store, stack: &str, deployed: &'a StackSource) -
     used.filter(|(name, value)| is_secret(name, value)).map(|(name, _)| name).collect()
 }
 
-/// Returns the guarded variables to which `earlier` gives another value than the latest revision
-/// does. A stored value that is not deployed cannot be reverted.
+/// Returns the source of the stack's latest revision. A stack without one is not guarded, because it
+/// comes from a Docker client, which cannot answer a question.
+fn deployed_source<'a>(store: &'a Store, stack: &str) -> Option<&'a StackSource> {
+    store.latest_revision(stack)?.source.as_ref()
+}
+
+/// Returns the variables that a return to `earlier` would revert, with one entry for each name.
 pub(crate) fn changed<'a>(
     store: &'a Store,
     stack: &str,
     earlier: &'a StackRevision,
 ) -> Vec<ChangedVariable<'a>> {
-    let deployed = store.latest_revision(stack).and_then(|latest| latest.source.as_ref());
+    let mut variables = changed_values(store, stack, earlier);
+    variables.sort();
+    variables.dedup_by_key(|variable| variable.name);
+    variables
+}
+
+/// Works like [`changed`], but has an entry for each value of a name that several services set.
+fn changed_values<'a>(
+    store: &'a Store,
+    stack: &str,
+    earlier: &'a StackRevision,
+) -> Vec<ChangedVariable<'a>> {
+    if deployed_source(store, stack).is_none() {
+        return Vec::new();
+    }
+
+    let mut variables = changed_in_source(store, stack, earlier);
+    let specs = earlier.snapshot.services.iter().flat_map(|service| &service.spec);
+    let pairs = specs.filter_map(|spec| Some((&*store.service_by_name(&spec.name)?.spec, spec)));
+    let literal = literals::changed(pairs, variables.iter().copied());
+    variables.extend(literal);
+    variables
+}
+
+/// Returns the guarded variables to which `earlier` gives another value than the latest revision
+/// does. A stored value that is not deployed cannot be reverted.
+fn changed_in_source<'a>(
+    store: &'a Store,
+    stack: &str,
+    earlier: &'a StackRevision,
+) -> Vec<ChangedVariable<'a>> {
+    let deployed = deployed_source(store, stack);
     let Some((deployed, source)) = deployed.zip(earlier.source.as_ref()) else { return Vec::new() };
 
     let mut earlier_values = EarlierValues::of(source);
     let changed = guarded_names(store, stack, deployed).into_iter().filter_map(|name| {
         let current = value(deployed, name)?;
         let earlier = earlier_values.get(name)?;
-        (earlier != current).then_some(ChangedVariable { name, earlier, current })
+        let supplier = Supplier::Source;
+        (earlier != current).then_some(ChangedVariable { name, earlier, current, supplier })
     });
     changed.collect()
 }
@@ -369,7 +426,7 @@ pub(crate) fn keep_in_stack<'a>(
     current: &StackSpec,
     spec: &mut StackSpec,
 ) -> Vec<ChangedVariable<'a>> {
-    let mut variables = changed(store, &current.name, revision);
+    let mut variables = changed_values(store, &current.name, revision);
     variables.retain(ChangedVariable::can_be_kept);
     if variables.is_empty() {
         return Vec::new();
@@ -397,18 +454,31 @@ pub(crate) fn keep_in_stack<'a>(
     kept
 }
 
+/// Returns each earlier value that a revision of `service` may have, because it has no source.
+fn changed_in_history<'a>(store: &'a Store, service: &'a Service) -> BTreeSet<ChangedVariable<'a>> {
+    let stack = service.stack.and_then(|id| store.stack(id));
+    let guarded = stack.filter(|stack| deployed_source(store, &stack.spec.name).is_some());
+    let Some(stack) = guarded else { return BTreeSet::new() };
+
+    let mut variables = BTreeSet::new();
+    for revision in store.stack_revisions(stack.id) {
+        variables.extend(changed_in_source(store, &stack.spec.name, revision));
+    }
+
+    let pairs = store.revisions(service.id).map(|revision| (&*service.spec, &*revision.spec));
+    let literal = literals::changed(pairs, variables.iter().copied());
+    variables.extend(literal);
+    variables
+}
+
 /// Keeps the current values in `spec`, an earlier spec of `service`. Returns the variables for which
 /// that makes a difference, those whose current values `spec` still lacks, and those beyond the limits.
 pub(crate) fn keep_in_service<'a>(
     store: &'a Store,
-    service: &Service,
+    service: &'a Service,
     spec: &mut ServiceSpec,
 ) -> Vec<ChangedVariable<'a>> {
-    let Some(stack) = service.stack.and_then(|id| store.stack(id)) else { return Vec::new() };
-    // A service's revision has no source, so any earlier value may be in it.
-    let revisions = store.stack_revisions(stack.id);
-    let candidates = revisions.flat_map(|revision| changed(store, &stack.spec.name, revision));
-    let candidates: BTreeSet<_> = candidates.collect();
+    let candidates = changed_in_history(store, service);
     if candidates.is_empty() {
         return Vec::new();
     }

@@ -18,6 +18,14 @@ fn app(version: u32, password: &str) -> StackSpec {
     spec
 }
 
+/// Returns a stack whose service has only this variable.
+fn with_assignment(assignment: &str) -> StackSpec {
+    let mut spec = stack_spec("app", &["web"]);
+    let task = declared(&mut spec, "web").task.get_or_insert_default();
+    task.container.get_or_insert_default().env = vec![assignment.to_owned()];
+    spec
+}
+
 /// Deploys one version per password from a Git source, which stores the last password.
 fn synced(passwords: [&str; 2]) -> Fixture {
     synced_with(passwords, |_| {})
@@ -95,13 +103,54 @@ fn stack_from_files_guards_only_its_secret_variables() {
         for (version, value) in [(1, "old"), (2, "new")] {
             let file_variables = [(name.to_owned(), value.to_owned())].into();
             let source = StackSource { file_variables, ..StackSource::default() };
-            fixture.deploy(Origin::Deploy, &app(version, value), Some(&source));
+            let spec = with_assignment(&format!("VALUE={value},{version}"));
+            fixture.deploy(Origin::Deploy, &spec, Some(&source));
         }
 
         let reverted = fixture.clone().roll_back(Origin::Rollback, 1, false);
         assert_eq!(reverted.asked == [Kind::RevertedVariable], is_guarded, "{name}: {reverted:?}");
         assert!(fixture.roll_back(Origin::Rollback, 1, true).asked.is_empty());
-        assert_eq!(environment(&fixture)[0] == "URL=pg://pg:new@db", is_guarded, "{name}");
+        assert_eq!(environment(&fixture) == ["VALUE=new,1"], is_guarded, "{name}");
+    }
+}
+
+#[test]
+fn literal_password_is_kept_or_needs_consent() {
+    let [old_key, new_key] = ["a", "b"].map(|digit| digit.repeat(64));
+    // The name, its earlier and its current value, and its value after keeping the secrets.
+    for (name, earlier, current, kept) in [
+        ("DB_PASSWORD", "old", "new", "new"),
+        ("PGPASSWORD", "old", "new", "new"),
+        ("SECRET_KEY_BASE", old_key.as_str(), new_key.as_str(), new_key.as_str()),
+        ("URL", "pg://pg:pg@db/v1", "pg://pg:new@db/v2", "pg://pg:new@db/v1"),
+        ("URL", "pg://pg:pg@db/v1", "pg://pg:pg@db/v2", "pg://pg:pg@db/v1"),
+        ("DB_PASSWORD_FILE", "/old", "/new", "/old"),
+        ("KEYCLOAK_VERSION", "25", "26", "25"),
+    ] {
+        let mut fixture = Fixture::new(&[]);
+        for value in [earlier, current] {
+            let spec = with_assignment(&format!("{name}={value}"));
+            fixture.deploy(Origin::Deploy, &spec, Some(&StackSource::default()));
+        }
+        let is_guarded = kept != earlier;
+        assert_eq!(changed_secrets(&fixture, 1) == [format!("${{{name}}}")], is_guarded, "{name}");
+
+        let of_stack = fixture.clone().roll_back(Origin::Rollback, 1, false);
+        let of_service = fixture.clone().roll_back_web(SecretChoice::Replace);
+        for outcome in [of_stack, of_service] {
+            assert_eq!(
+                outcome.asked == [Kind::RevertedVariable],
+                is_guarded,
+                "{name}: {outcome:?}"
+            );
+        }
+
+        let mut by_service = fixture.clone();
+        assert!(by_service.roll_back_web(SecretChoice::Keep).asked.is_empty(), "{name}");
+        assert!(fixture.roll_back(Origin::Rollback, 1, true).asked.is_empty(), "{name}");
+        for fixture in [fixture, by_service] {
+            assert_eq!(environment(&fixture), [format!("{name}={kept}")]);
+        }
     }
 }
 
@@ -205,22 +254,21 @@ fn variable_that_was_unset_or_cannot_be_found_is_kept_or_needs_consent() {
         ("url: ${PASSWORD}", "", "", true),
         ("url: ${PASSWORD:-${OTHER}}", "other", "other", true),
         ("url: literal\nnote: ${PASSWORD:-unused}", "literal", "literal", true),
-        ("url: literal", "literal", "literal", false),
+        ("url: literal", "literal", "strong", false),
     ] {
         let mut fixture = synced_with([earlier, "strong"], |project| {
             project.variables.clear();
             let content = file.as_bytes().to_vec();
             project.files = vec![v1::ProjectFile { content, ..Default::default() }];
         });
-        let is_read = file.contains("PASSWORD");
-        assert_eq!(!changed_secrets(&fixture, 1).is_empty(), is_read, "{file}");
+        assert_eq!(changed_secrets(&fixture, 1).len(), 1, "{file}");
 
         let of_service = fixture.clone().roll_back_web(SecretChoice::Keep);
         let of_stack = fixture.roll_back(Origin::Rollback, 1, true);
         for outcome in [&of_service, &of_stack] {
             assert_eq!(outcome.asked == [Kind::RevertedVariable], asks, "{file}: {outcome:?}");
         }
-        assert_eq!(of_stack.messages.contains("keeping variable"), is_read && !asks, "{file}");
+        assert_eq!(of_stack.messages.contains("keeping variable"), !asks, "{file}");
         assert_eq!(environment(&fixture)[0], format!("URL=pg://pg:{password}@db"));
     }
 }

@@ -12,7 +12,8 @@ fn only_the_interpolated_occurrences_are_replaced() {
         ("1", "URL=me:1@db", None, "URL=me:1@db"),
         ("password", "URL=password:password@db", None, "URL=password:new@db"),
     ] {
-        let variable = ChangedVariable { name: "PASSWORD", earlier, current: "new" };
+        let supplier = Supplier::Source;
+        let variable = ChangedVariable { name: "PASSWORD", earlier, current: "new", supplier };
         let kept = variable.kept_in(text, counterpart, &known, &mut Limits::new().growth);
         assert_eq!(kept.unwrap(), expected);
     }
@@ -29,7 +30,8 @@ fn replacements_are_limited_in_number_size_and_time() {
         (11, 11, MAX_WORK, false),
         (1, 1, 1000, false),
     ] {
-        let variable = ChangedVariable { name: "X", earlier: "a", current: &long };
+        let supplier = Supplier::Source;
+        let variable = ChangedVariable { name: "X", earlier: "a", current: &long, supplier };
         let data = "<a>".repeat(earlier_uses);
         let current = format!("<{long}>").repeat(current_uses);
         let mut limits = Limits { work: Budget::new(work), ..Limits::new() };
