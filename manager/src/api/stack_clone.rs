@@ -72,6 +72,7 @@ fn to_status(error: CloneError) -> Status {
         | CloneError::SameVolume(_)
         | CloneError::NotClone(_)
         | CloneError::Preview(_)
+        | CloneError::PreviewDataGone { .. }
         | CloneError::Copying(_)
         | CloneError::Unfilled(_) => Status::failed_precondition(message),
         CloneError::Lookup(error) => not_found(error),

@@ -26,7 +26,7 @@ pub use settings::warnings;
 use super::machine::{self, GitRefs};
 use super::{SourceError, validate};
 use crate::clock_random::Context;
-use crate::store::{Changes, GitSource, Store};
+use crate::store::{Changes, GitSource, Stack, Store};
 
 const BRANCH_PREFIX: &str = "refs/heads/";
 const DEFAULT_LIMIT: u32 = 3;
@@ -224,6 +224,12 @@ pub(super) fn check_data(
          can choose the data again with \"ctl stack source update {} --preview-data STACK\"",
         preview.parent
     )))
+}
+
+/// Returns the stack whose data the preview `stack` may get now.
+pub(crate) fn data_stack_of<'a>(store: &'a Store, stack: &str) -> Option<&'a Arc<Stack>> {
+    let preview = store.git_source(stack)?.status.preview.as_ref()?;
+    settings::data_stack(store, store.git_source(&preview.parent)?)
 }
 
 /// Checks that the commit of a preview lacks nothing. Its author gets an answer at once, because no user

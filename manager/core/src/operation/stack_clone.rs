@@ -73,6 +73,18 @@ pub enum CloneError {
          branch instead"
     )]
     Preview(String),
+    /// The stack whose data a preview awaits may no longer give it.
+    #[error(
+        "stack {data} was removed, has become production or is no longer chosen for previews; an \
+         admin can choose it again (--preview-data), or remove the preview with \"ctl stack rm \
+         {preview}\""
+    )]
+    PreviewDataGone {
+        /// The stack with the data.
+        data: String,
+        /// The preview.
+        preview: String,
+    },
     /// A volume of the clone is being filled.
     #[error("volume {0} is still receiving its data; promote the clone when that has finished")]
     Copying(String),

@@ -301,6 +301,40 @@ fn new_preview_fails_while_its_data_stack_is_gone() {
 }
 
 #[test]
+fn deployed_preview_keeps_waiting_once_its_data_stack_is_gone() {
+    let staging = crate::testing::stack(9, "staging");
+    let removing = crate::store::Stack { removing: true, ..staging.clone() };
+    for (case, successor, waits) in [
+        ("unchanged", Some(staging.clone()), false),
+        ("removed", None, true),
+        ("being removed", Some(removing), true),
+        ("another stack of that name", Some(crate::testing::stack(10, "staging")), true),
+    ] {
+        let mut site = Site::with_previews("");
+        site.cluster.put(staging.clone());
+        site.set(ADMIN, &previews(|own| own.data = "staging".into())).unwrap();
+        site.list(Some(&listing("a")));
+        let name = site.only_preview().status.stack.clone();
+        site.deploy_preview(|spec| mount_volume(spec, &format!("{name}_data"), false)).unwrap();
+
+        let cluster = &mut site.cluster;
+        cluster.delete(crate::store::Key::Stack(staging.id));
+        if let Some(stack) = successor {
+            cluster.put(stack);
+        }
+        let stack = Arc::clone(cluster.store.stack_by_name(&name).unwrap());
+        let filled =
+            cluster.with(|store, context| stack_clone::fill_preview(store, &stack, context));
+        cluster.apply(filled.into_vec());
+
+        let origin = cluster.store.stack_by_name(&name).unwrap().spec.clone_origin.clone();
+        let state = origin.unwrap().preview.unwrap();
+        assert_eq!(state.awaits_data, waits, "{case}");
+        assert_eq!(state.copy_error.contains("stack staging was removed"), waits, "{case}");
+    }
+}
+
+#[test]
 fn branch_gets_its_own_routes_and_volumes_and_raises_no_alert() {
     let mut site = Site::with_previews("");
     site.list(Some(&listing("a")));

@@ -14,6 +14,7 @@ use super::{CloneError, Original};
 use crate::clock_random::Context;
 use crate::conflict::{Action, Turn, admission};
 use crate::deploy::CloneNames;
+use crate::git_source::branches;
 use crate::rules::origin::Origin;
 use crate::stack::history;
 use crate::store::{Changes, Stack, Store, Volume};
@@ -85,9 +86,15 @@ fn start_copy(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Vec<String>, CloneError> {
-    let origin = preview.spec.clone_origin.as_ref();
-    let running = origin.and_then(|origin| history::as_running(store, &origin.stack));
-    let Some(revision) = running else { return Ok(Vec::new()) };
+    let Some(origin) = &preview.spec.clone_origin else { return Ok(Vec::new()) };
+    // The name alone is not enough: since the first deploy, it may have passed to other data.
+    let chosen = branches::data_stack_of(store, &preview.spec.name)
+        .filter(|stack| stack.spec.name == origin.stack);
+    let Some(revision) = chosen.and_then(|stack| history::as_running(store, &stack.spec.name))
+    else {
+        let (data, preview) = (origin.stack.clone(), preview.spec.name.clone());
+        return Err(CloneError::PreviewDataGone { data, preview });
+    };
     let original = Original { store, revision: &revision, backup: None };
     let names = CloneNames { original: &revision.snapshot.name, clone: &preview.spec.name };
 
