@@ -96,8 +96,8 @@ pub enum DeployError {
     /// A host path that a service begins to write to may have data on a node that has not answered.
     #[error(
         "service {service}: cannot choose a node, because {node} has not answered whether {path} \
-         has data there; try again, or choose one with a placement constraint, such as \
-         node.hostname == NODE"
+         has data there; try again when that node is ready, remove it if it is lost, or exclude it \
+         with a placement constraint, such as node.hostname != NODE"
     )]
     PathUnchecked {
         /// The service.

@@ -69,12 +69,12 @@ fn written_paths(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
 }
 
 /// Adds a record to `changes` for each surveyed path of a changed service that has data on a node.
-/// Returns warnings about nodes that are down or too old to answer.
+/// Returns warnings about nodes that are too old to answer.
 ///
 /// # Errors
 ///
 /// Returns an error if several nodes have data and none is preferred, if no node has all of it, or if
-/// the data may be on a ready node that has not answered.
+/// the data may be on a node that has not answered.
 pub fn adopt_existing_paths(
     store: &Store,
     survey: &PathSurvey,
@@ -195,11 +195,11 @@ impl Adoption<'_> {
         }
 
         if holders.is_empty() && !silent.is_empty() && eligible.len() > 1 {
-            // Only a node that will answer soon is worth waiting for.
-            let late = silent.iter().find(|node| {
-                node.status.state() == NodeState::Ready && version::supports(node, FIRST_PROTOCOL)
+            // Refusing for a node that is too old would block such deploys for a whole upgrade.
+            let unchecked = silent.iter().find(|node| {
+                node.status.state() != NodeState::Ready || version::supports(node, FIRST_PROTOCOL)
             });
-            if let Some(node) = late {
+            if let Some(node) = unchecked {
                 return Err(DeployError::PathUnchecked {
                     service: service.spec.name.clone(),
                     path: path.to_owned(),

@@ -326,7 +326,8 @@ fn new_host_path_is_used_on_the_node_that_has_its_data() {
         ("aaa", None, Ok(1)),
         ("---", Some(3), Ok(1)),
         ("--?", None, Err("node-3 has not answered whether /srv/db has data")),
-        ("--_", None, Err("could not be looked for on node-3")),
+        ("--_", None, Err("node-3 has not answered whether /srv/db has data")),
+        ("-a_", None, Ok(2)),
         ("--<", None, Err("could not be looked for on node-3")),
     ];
     for (states, deploying, expected) in cases {
