@@ -15,6 +15,7 @@ use shoal_proto::v1::{Mount, MountType, NodeState, TaskState, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
 use super::mounts::{self, FIRST_SLOT};
+use super::user_images;
 use super::written_sources::{SlotSources, WrittenSources};
 use crate::clock_random::Context;
 use crate::store::{Changes, Object, Service, Store, Volume};
@@ -191,6 +192,9 @@ fn build_record(
     volume.users.iter_mut().for_each(|user| user.former = true);
     for (service, mount) in users {
         volume.add_user(&service.spec.name, None, &mount.target);
+    }
+    if location == Location::Shared {
+        user_images::observe(store, &mut volume);
     }
     if volume.running_operation().is_some() {
         return Some(volume);

@@ -75,6 +75,41 @@ fn network_volume_pins_nothing_and_its_restore_stops_all_users() {
 }
 
 #[test]
+fn saved_shared_storage_keeps_the_image_of_its_removed_service() {
+    let image = |digit: &str| format!("db:1@sha256:{}", digit.repeat(64));
+    for name in ["share", "/mnt/nas"] {
+        let mut leader = Leader::with_backup_policy();
+        let mut spec = project(&[("db", 1, name)]);
+        let options = [("type", "nfs"), ("device", "files:/share")];
+        let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let options = Some(VolumeOptions { options, ..VolumeOptions::default() });
+        let options = options.filter(|_| name == "share");
+        mount_of(&mut spec, "db").volume.clone_from(&options);
+        mount_of(&mut spec, "db").shared_storage = options.is_none();
+        spec.volumes.push(StackVolume {
+            key: name.into(),
+            name: name.into(),
+            options,
+            backup: Some(BackupPolicy::default()),
+            ..StackVolume::default()
+        });
+
+        task_of(&mut spec, "db").set_image_origin(ImageOrigin::Registry);
+        for digit in ["a", "b"] {
+            set_image(&mut spec, "db", &image(digit));
+            leader.submit(&spec).unwrap();
+        }
+        let mut record = leader.volume_record(name);
+        record.backup.succeeded_at = Some(Default::default());
+        leader.store_object(record);
+        leader.submit(&project(&[("other", 1, "data")])).unwrap();
+
+        let user = leader.volume_record(name).users.remove(0);
+        assert_eq!((user.former, user.image), (true, image("b")), "{name}");
+    }
+}
+
+#[test]
 fn service_follows_its_restored_project_files() {
     let mut leader = Leader::with_backup_policy();
     let mut spec = project(&[("db", 1, "/srv/t/conf:ro")]);
