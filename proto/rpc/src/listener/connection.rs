@@ -1,7 +1,7 @@
 //! An accepted stream with the conditions under which it is closed. The stream itself enforces
 //! them, so they still apply after an upgrade has passed it to a WebSocket.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -133,6 +133,22 @@ impl AsyncWrite for Connection {
         Poll::Ready(Ok(written))
     }
 
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = self.write(context, |io, context| io.poll_write_vectored(context, slices));
+        let written = ready!(written)?;
+        self.restart_idle_timer();
+        Poll::Ready(Ok(written))
+    }
+
+    /// Without vectored writes, HTTP/2 sends each frame's header and payload in separate packets.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.write(context, |io, context| io.poll_flush(context))
     }
@@ -162,6 +178,17 @@ mod tests {
             live.read_u8().await.expect("an active connection timed out");
         }
         assert_eq!(live.read_u8().await.unwrap_err().kind(), ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn writes_several_slices_at_once_until_blocked() {
+        let (near, _far) = duplex(8);
+        let mut live = Connection::new(near);
+        live.set_timeouts(&Limits { write_timeout: Some(Duration::from_millis(10)), ..DEFAULTS });
+        let slices = [IoSlice::new(b"head"), IoSlice::new(b"body")];
+        assert!(live.is_write_vectored());
+        assert_eq!(live.write_vectored(&slices).await.unwrap(), 8);
+        assert_eq!(live.write_vectored(&slices).await.unwrap_err().kind(), ErrorKind::TimedOut);
     }
 
     #[tokio::test]
