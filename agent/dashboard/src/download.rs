@@ -54,7 +54,7 @@ async fn start(
     let [key, node, name, copy_id, path] = ["key", "node", "volume", "copy", "path"]
         .map(|field| form.get(field).cloned().unwrap_or_default());
     let api = dashboard.api_for(session::credential(origin, &head.headers, &key))?;
-    let mut volumes = VolumesClient::new(api.with_metadata(TARGET_NODE_KEY, &node));
+    let mut volumes = VolumesClient::new(api.with_metadata(TARGET_NODE_KEY, &node).for_decoding());
     let call = Request::from_parts(MetadataMap::new(), head.extensions, ());
     let path = Vec::from_iter(percent_decode_str(&path));
     let (file_name, chunks) = if path.is_empty() {

@@ -2,6 +2,7 @@
 
 mod connect;
 mod connection;
+mod early_prefix;
 mod error;
 mod failover;
 mod host;
@@ -103,9 +104,10 @@ impl Client {
     #[must_use]
     pub fn new(transport: Transport) -> Self {
         let transport = transport.with_metadata(PROTOCOL_KEY, &PROTOCOL_VERSION.to_string());
+        let decoded = transport.for_decoding();
         macro_rules! client {
             ($service:ident) => {
-                $service::new(transport.clone()).max_decoding_message_size(MAX_MESSAGE)
+                $service::new(decoded.clone()).max_decoding_message_size(MAX_MESSAGE)
             };
         }
         Self {

@@ -13,6 +13,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
+use super::early_prefix;
 use crate::containment::{Report, contain_body};
 
 type Handler = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
@@ -56,6 +57,16 @@ impl Transport {
             let invalid = move || Status::invalid_argument(format!("invalid value for {key}"));
             async move { Ok(response.ok_or_else(invalid)?.await) }
         })
+    }
+
+    /// Returns a transport whose large responses a generated client decodes with fewer copies. It
+    /// is no faster for responses that are forwarded.
+    #[must_use]
+    pub fn for_decoding(&self) -> Self {
+        let inner = self.clone();
+        Self(Arc::new(move |request| {
+            inner.send(request).map(|response| response.map(early_prefix::wrap)).boxed()
+        }))
     }
 }
 
