@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -219,23 +220,35 @@ pub(crate) async fn write_archive<T>(
     mut chunks: Streaming<T>,
     data: impl Fn(&T) -> &[u8],
 ) -> anyhow::Result<()> {
-    let mut next = chunks.message().await?;
+    let first = chunks.message().await?;
     let Some(path) = output else {
-        while let Some(chunk) = next {
-            io::stdout().write_all(data(&chunk))?;
-            next = chunks.message().await?;
-        }
-        return Ok(io::stdout().flush()?);
+        // `Stdout` would search each chunk for its last newline, and write it in two parts.
+        io::stdout().flush()?;
+        let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        return for_each_chunk(first, chunks, |chunk| Ok(stdout.write_all(data(chunk))?)).await;
     };
+
     clean_up_on_signal()?;
     // Private by default, as in Docker, because the archive may contain files that only root can
     // read.
     let mut file = AtomicFile::private_if_new(path, &UntrustedDirs::default())?;
+    for_each_chunk(first, chunks, |chunk| file.write(data(chunk))).await?;
+    file.finish()
+}
+
+/// Calls `write` with `next` and with each of the remaining `chunks`.
+async fn for_each_chunk<T>(
+    mut next: Option<T>,
+    mut chunks: Streaming<T>,
+    mut write: impl FnMut(&T) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     while let Some(chunk) = next {
-        file.write(data(&chunk))?;
+        write(&chunk)?;
+        // The decoder reuses its buffer only if no chunk refers to it.
+        drop(chunk);
         next = chunks.message().await?;
     }
-    file.finish()
+    Ok(())
 }
 
 #[cfg(test)]
