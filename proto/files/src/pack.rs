@@ -180,7 +180,7 @@ impl<W: Write> Packer<W> {
         match source {
             Source::File(file) => {
                 records.extend(self.xattr_records(&file)?);
-                self.add_file(header, name, &records, &file)
+                self.add_file(header, name, &records, (&file, metadata))
             }
             Source::Dir(dir) => {
                 records.extend(self.xattr_records(&dir)?);
@@ -276,14 +276,13 @@ impl<W: Write> Packer<W> {
         mut header: Header,
         name: &Path,
         records: &[Record],
-        file: &File,
+        (file, metadata): (&File, &Stat),
     ) -> io::Result<()> {
         // The file may change while it is read, so pad or truncate the data to the size in the
         // header.
-        let metadata = rustix::fs::fstat(file)?;
         let size = u64::try_from(metadata.st_size).unwrap_or(0);
         header.set_size(size);
-        let data = SparseReader::new(file, &metadata).chain(io::repeat(0)).take(size);
+        let data = SparseReader::new(file, metadata).chain(io::repeat(0)).take(size);
         self.write(header, name, b"", records, data)
     }
 

@@ -1,6 +1,6 @@
 //! Exports volumes to tar archives and imports them.
 
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +19,9 @@ use crate::volume::mirrored::ReadGuard;
 /// How long an import waits for its client to connect.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_BUFFER_BYTES: usize = 256 << 10;
+/// Size of the buffer into which an export reads files. Without one, [`io::copy`] reads 8 KiB at a
+/// time.
+const EXPORT_BUFFER_BYTES: usize = 64 << 10;
 
 /// A client's archive. The client's call returns when this is dropped.
 pub(super) struct Upload {
@@ -56,6 +59,7 @@ impl VolumeSteps {
         let archive = chunks::produce(move |output| {
             let root = SafeDir::from_path(&path)?;
             let top = Path::new("");
+            let output = BufWriter::with_capacity(EXPORT_BUFFER_BYTES, output);
             let mut packer = Packer::with_policy(output, XattrPolicy::VolumeData);
             packer.add(top, &root.stat()?, Source::Dir(root.open_dir_nofollow(top)?))?;
             let mut walk = Walk::new(&root);

@@ -8,21 +8,18 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use rustix::fs::{Dir, FileType, OFlags, ResolveFlags, fstat};
 use rustix::io::Errno;
 use shoal_files::{SafeDir, kind};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{
-    ListVolumeDirectoryRequest, ListVolumeDirectoryResponse, ReadVolumeFileRequest, VolumeChunk,
-    VolumeEntry, VolumeEntryKind,
+    ListVolumeDirectoryRequest, ListVolumeDirectoryResponse, ReadVolumeFileRequest, VolumeEntry,
+    VolumeEntryKind,
 };
-use tokio::io::AsyncReadExt;
 use tokio::sync::Semaphore;
-use tokio_util::io::ReaderStream;
 
-use super::chunks::{self, CHUNK_BYTES, Chunks};
+use super::chunks::{self, Chunks};
 use super::{StepError, VolumeSteps};
 
 const DEFAULT_PAGE_SIZE: usize = 500;
@@ -76,11 +73,7 @@ impl VolumeSteps {
             open(&root, relative(&path)).map_err(|cause| unreadable(&path, cause))
         })
         .await??;
-        let last = VolumeChunk { last: true, ..VolumeChunk::default() };
-        let data = ReaderStream::with_capacity(tokio::fs::File::from(file).take(size), CHUNK_BYTES)
-            .map_ok(|data| VolumeChunk { data, ..VolumeChunk::default() })
-            .chain(stream::iter([Ok(last)]))
-            .boxed();
+        let data = chunks::of_file(file, size);
         Ok(match guard {
             Some(guard) => chunks::until_revoked(data, guard),
             None => data,

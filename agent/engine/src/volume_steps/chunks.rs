@@ -1,18 +1,22 @@
 //! Bridges streams of [`VolumeChunk`] messages to blocking readers and writers. The queues are
 //! bounded, and dropping the async side fails the blocking side.
 
+use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
+use rustix::buffer::spare_capacity;
+use rustix::io::{pread, retry_on_intr};
 use shoal_proto::v1::VolumeChunk;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::volume::mirrored::ReadGuard;
 
-pub(super) const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 const MAX_QUEUED_CHUNKS: usize = 8;
 
 /// A stream of chunks that is complete only if it has a chunk marked as the last.
@@ -31,6 +35,38 @@ pub(super) fn produce(
         }
     });
     tokio_stream::wrappers::ReceiverStream::new(receiver).boxed()
+}
+
+/// Streams the first `size` bytes of `file`, or as many as it still has. Occupies a thread only for
+/// the read of one chunk, which overlaps with the sending of the previous chunk.
+pub(super) fn of_file(file: File, size: u64) -> Chunks {
+    let file = Arc::new(file);
+    let start_read = move |offset: u64| {
+        let file = Arc::clone(&file);
+        let length = (size - offset).min(CHUNK_BYTES as u64) as usize;
+        shoal_spawn::blocking(move || read_at(&file, offset, length))
+    };
+
+    Box::pin(async_stream::try_stream! {
+        let mut offset = 0;
+        let mut read = Some(start_read(offset));
+        while let Some(started) = read.take() {
+            let data = started.await.map_err(io::Error::from).and_then(|data| data)?;
+            offset += data.len() as u64;
+            let last = data.is_empty() || offset == size;
+            read = (!last).then(|| start_read(offset));
+            yield VolumeChunk { data, last, ..VolumeChunk::default() };
+        }
+    })
+}
+
+/// Reads at most `length` bytes at `offset`.
+fn read_at(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+    // `spare_capacity` requires an allocation, even for an empty file.
+    let mut data = Vec::with_capacity(length.max(1));
+    retry_on_intr(|| pread(file, spare_capacity(&mut data), offset))?;
+    data.truncate(length);
+    Ok(data.into())
 }
 
 /// Fails `chunks` when their mirror must be unmounted, even if the client has stopped reading.
@@ -138,4 +174,26 @@ impl Read for ChunkReader {
 
 fn interrupted() -> io::Error {
     io::Error::other("the transfer was interrupted")
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::TryStreamExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn file_ends_at_its_size_when_opened_or_where_it_was_truncated() {
+        let long = 2 * CHUNK_BYTES + 1;
+        for (stored, size) in [(0, 0), (long, long), (long, CHUNK_BYTES), (long, 9), (9, long)] {
+            let bytes = Vec::from_iter((0..=250).cycle().take(stored));
+            let mut file = tempfile::tempfile().unwrap();
+            file.write_all(&bytes).unwrap();
+
+            let chunks: Vec<_> = of_file(file, size as u64).try_collect().await.unwrap();
+            assert_eq!(chunks.iter().position(|chunk| chunk.last), Some(chunks.len() - 1));
+            let read = chunks.iter().flat_map(|chunk| chunk.data.iter());
+            assert!(read.eq(&bytes[..stored.min(size)]), "{stored} {size}");
+        }
+    }
 }
