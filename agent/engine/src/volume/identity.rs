@@ -275,8 +275,12 @@ impl Volumes {
         }
         let changing = self.changing();
         if self.identity(name).copy_id != copy_id {
+            // With its location, the identity need not be written again after the rename.
+            let is_plain = self.content_of(staged.to_owned()) == staged;
+            let inodes = is_plain.then(|| Inodes::of(staged)).flatten();
+            let identity = Identity { inodes, ..Identity::new(name, copy_id) };
             fs::symlink_metadata(staged.join(super::DATA_DIR))
-                .and_then(|_| Identity::new(name, copy_id).write(&staged.join(IDENTITY)))
+                .and_then(|_| identity.write(&staged.join(IDENTITY)))
                 .map_err(|source| VolumeError::Files { path: staged.to_owned(), source })?;
             self.set_aside(name)?;
             fs::rename(staged, self.dir(name)).map_err(self.failed(name))?;

@@ -12,7 +12,7 @@ use shoal_proto::volume::file_name;
 
 use super::identity::Identity;
 use super::records::is_empty;
-use super::{CopyError, VolumeError, Volumes, external_mount};
+use super::{CopyError, DATA_DIR, VolumeError, Volumes, external_mount};
 
 /// Directory with a symlink to the mount point of each host directory that has no identity.
 const MOUNT_POINTS: &str = ".mount-points";
@@ -40,6 +40,13 @@ pub(super) struct Inodes {
     data: Inode,
 }
 
+impl Inodes {
+    /// Reads the inodes of the directory of a plain volume. A rename does not change them.
+    pub(super) fn of(dir: &Path) -> Option<Self> {
+        Some(Self { volume: Inode::of(dir)?, data: Inode::of(&dir.join(DATA_DIR))? })
+    }
+}
+
 impl Volumes {
     /// Checks that a cluster volume's data is where it was at the last check, and remembers its
     /// location for the next. May block on a file server.
@@ -57,8 +64,7 @@ impl Volumes {
         let mut checked = Ok(());
         match source.kind {
             Kind::Dir => {
-                let inodes = Inode::of(&self.dir(name)).zip(Inode::of(&self.path(name)));
-                new.inodes = inodes.map(|(volume, data)| Inodes { volume, data });
+                new.inodes = Inodes::of(&self.dir(name));
                 let both = old.inodes.zip(new.inodes);
                 if both.is_some_and(|(old, new)| old.volume == new.volume && old.data != new.data) {
                     checked = Err(CopyError::Replaced { name: name.into(), dir: self.path(name) });
