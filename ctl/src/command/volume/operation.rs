@@ -19,6 +19,8 @@ use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
 use crate::ui::{output, waits};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between the polls of an operation that has just started.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Prints the warnings of an operation's start, and shows its progress until it ends. Ctrl-C
 /// cancels it unless it has committed.
@@ -113,7 +115,7 @@ async fn wait(
         }
 
         // Keep the delay small compared with a short operation.
-        sleep((started.elapsed() / 20).clamp(POLL_INTERVAL / 4, POLL_INTERVAL)).await;
+        sleep((started.elapsed() / 20).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)).await;
         let get = async || client.control.get_volume_operation(request(&operation)).await;
         status = with_retry(get).await?.into_inner();
     }
