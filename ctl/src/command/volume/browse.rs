@@ -13,6 +13,7 @@ use shoal_proto::v1::{
     ExportVolumeRequest, ListVolumeDirectoryRequest, ReadVolumeFileRequest, VolumeEntry,
     VolumeEntryKind,
 };
+use tonic::Code;
 
 use super::archive::locate;
 use crate::client::Client;
@@ -69,17 +70,26 @@ pub(super) async fn files(client: &mut Client, args: Files) -> anyhow::Result<Ex
     let (mut node, ExportVolumeRequest { name, copy_id }) =
         locate(client, &args.source.name, args.source.node).await?;
     let path = args.path.unwrap_or_default().into_vec();
-    let mut request = ListVolumeDirectoryRequest { name, copy_id, path, ..Default::default() };
+    // Each page costs a scan of the directory. The node has its own limit.
+    let page_size = u32::MAX;
+    let mut request =
+        ListVolumeDirectoryRequest { name, copy_id, path, page_size, ..Default::default() };
+
     let mut entries = Vec::new();
     loop {
-        let page = node.volumes.list_volume_directory(request.clone()).await?.into_inner();
+        let page = match node.volumes.list_volume_directory(request.clone()).await {
+            // A node of the previous release refuses a page size.
+            Err(status) if status.code() == Code::Unimplemented && request.page_size != 0 => {
+                request.page_size = 0;
+                continue;
+            }
+            page => page?.into_inner(),
+        };
         entries.extend(page.entries);
         if page.next.is_empty() {
             break;
         }
         request.after = page.next;
-        // Each page costs a scan of the directory. The node has its own limit.
-        request.page_size = u32::MAX;
     }
     args.list.print(TABLE, &entries.iter().map(row).collect::<Vec<_>>(), &entries)?;
     Ok(ExitCode::SUCCESS)
