@@ -10,8 +10,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::num::NonZero;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use shoal_proto::api::log_batch::{LogLine, LogPacker, unix_nanos};
 use shoal_proto::api::log_pattern::{LogPattern, PatternError};
@@ -26,12 +27,18 @@ use tokio_util::task::AbortOnDropHandle;
 const MAX_BATCH_BYTES: usize = 128 << 10;
 /// Minimum number of concurrent turns, so that one slow read does not stop all others.
 const MIN_TURNS: usize = 2;
+/// Time after which a turn opens no further log.
+const MAX_OPEN_TIME: Duration = Duration::from_millis(2);
 
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(concurrent_turns()));
 static SEARCH_TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(concurrent_turns()));
 
 fn concurrent_turns() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get).max(MIN_TURNS)
+}
+
+fn turns_for(query: &LogQuery) -> &'static Semaphore {
+    if query.filter.is_some() { &SEARCH_TURNS } else { &TURNS }
 }
 
 /// Waits for a turn and runs `read` on a blocking thread. `read` must do a bounded amount of work,
@@ -110,6 +117,8 @@ pub struct AsyncLogReader {
     reader: Option<LogReader>,
     batch: Batch,
     turns: &'static Semaphore,
+    /// Whether the log is followed, so that it may continue after its end.
+    follows: bool,
 }
 
 /// The result of one turn.
@@ -128,9 +137,39 @@ impl AsyncLogReader {
     ///
     /// Fails if an existing log file cannot be opened.
     pub async fn open(path: PathBuf, query: LogQuery) -> io::Result<Self> {
-        let turns = if query.filter.is_some() { &*SEARCH_TURNS } else { &*TURNS };
-        let reader = in_turn(move || LogReader::open(&path, query)).await??;
-        Ok(Self { reader: Some(reader), batch: Batch::default(), turns })
+        in_turn(move || Self::open_blocking(&path, query)).await?
+    }
+
+    /// Opens as many of the first of `logs` as one turn allows, and reads their first entries. For
+    /// a short log, a turn of its own costs more than the read. Stops before a log that cannot be
+    /// opened, whose error [`Self::open`] returns.
+    pub async fn open_several(logs: Vec<(PathBuf, LogQuery)>) -> Vec<Self> {
+        let Some(turns) = logs.first().map(|(_, query)| turns_for(query)) else {
+            return Vec::new();
+        };
+        let open = move || {
+            let started = Instant::now();
+            let mut opened = Vec::new();
+            for (path, query) in logs {
+                let Ok(mut log) = Self::open_blocking(&path, query) else { break };
+                // A search must not run in the turn of a plain read.
+                if std::ptr::eq(log.turns, turns) {
+                    log.batch = log.reader.as_mut().map(read_batch).unwrap_or_default();
+                }
+                opened.push(log);
+                if started.elapsed() >= MAX_OPEN_TIME {
+                    break;
+                }
+            }
+            opened
+        };
+        in_turn_of(turns, open).await.unwrap_or_default()
+    }
+
+    fn open_blocking(path: &Path, query: LogQuery) -> io::Result<Self> {
+        let (turns, follows) = (turns_for(&query), !query.until_now);
+        let reader = Some(LogReader::open(path, query)?);
+        Ok(Self { reader, batch: Batch::default(), turns, follows })
     }
 
     /// Returns the next entry, or `None` if the log has no more at the time of this call.
@@ -139,8 +178,10 @@ impl AsyncLogReader {
     ///
     /// Fails if the log cannot be read, or if an earlier call was canceled.
     pub async fn next_ready(&mut self) -> io::Result<Option<LogEntry>> {
-        // The end that an earlier call found may be out of date.
-        self.batch.has_reached_end = false;
+        if self.follows {
+            // The end that an earlier call found may be out of date.
+            self.batch.has_reached_end = false;
+        }
         loop {
             if let Some(entry) = self.batch.entries.pop_front() {
                 return Ok(Some(entry));
@@ -249,6 +290,29 @@ mod tests {
             assert_eq!(lines.await, expected_lines, "{query:?}");
             assert!(polls >= 12, "{query:?} read 4 MiB in {polls} polls");
         }
+    }
+
+    #[tokio::test]
+    async fn opens_several_logs_up_to_the_first_failure() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = large_log(&dir);
+        let query = LogQuery { tail: Some(1), until_now: true, ..LogQuery::default() };
+        let paths = [path.clone(), dir.path().join("missing"), path.join("below-a-file"), path];
+        let mut logs = Vec::from(paths.map(|path| (path, query.clone())));
+
+        let mut lines = Vec::new();
+        loop {
+            let opened = AsyncLogReader::open_several(logs.clone()).await;
+            if opened.is_empty() {
+                break;
+            }
+            logs.drain(..opened.len());
+            for mut reader in opened {
+                lines.push(reader.next_ready().await.unwrap().map(|entry| entry.line));
+                assert!(reader.next_ready().await.unwrap().is_none());
+            }
+        }
+        assert_eq!((lines, logs.len()), (vec![Some(b"last".to_vec()), None], 2));
     }
 
     #[tokio::test]

@@ -65,7 +65,7 @@ pub struct LogReader {
     next: Option<Next>,
     /// The position at which to stop.
     end: Option<Position>,
-    /// Whether only an incomplete record is left before `end`.
+    /// Whether at most an incomplete record is left to read.
     is_exhausted: bool,
 }
 
@@ -83,6 +83,8 @@ impl LogReader {
             Some((lines, end)) => TailSearch::new(path, end, lines)?,
             None => None,
         };
+        // A log that does not exist yet has no lines until now.
+        let is_exhausted = query.until_now && current.is_none() && end.is_none();
         let mut reader = Self {
             path: path.to_owned(),
             buffered: VecDeque::new(),
@@ -92,7 +94,7 @@ impl LogReader {
             current,
             next: None,
             end: end.filter(|_| query.until_now),
-            is_exhausted: false,
+            is_exhausted,
             query,
         };
         reader.skip_old_records()?;

@@ -14,6 +14,8 @@ use shoal_runtime::LogQuery;
 
 /// Approximate memory in bytes for the entries of one round.
 const ROUND_BYTES: usize = 256 << 10;
+/// Maximum number of logs that are opened together.
+const MAX_OPENED_TOGETHER: usize = 32;
 
 /// The part of one task's log that is to be read.
 pub(super) struct Source {
@@ -157,7 +159,10 @@ impl MergedLogs {
         {
             bytes += self.packer.line_overhead();
             match head {
-                Head::Unread => self.advance(index, false).await,
+                Head::Unread => {
+                    self.open_with_peers(time, index).await;
+                    self.advance(index, false).await;
+                }
                 Head::Line(line) => {
                     bytes += line.line.len();
                     pack_log_entry(&mut self.packer, &mut self.origins[index], &line);
@@ -175,6 +180,24 @@ impl MergedLogs {
         }
         self.has_begun = true;
         self.packer.take()
+    }
+
+    /// Opens the log `index` together with the next logs that have the same `start`, as those of
+    /// running tasks and of requests do. [`Self::read_line`] opens any log that this leaves out.
+    async fn open_with_peers(&mut self, start: SystemTime, index: usize) {
+        // After the first round, each log must be checked for its deletion.
+        if self.has_begun || self.readers.contains_key(&index) {
+            return;
+        }
+        let peers = self.heads.iter().map_while(|((time, peer), head)| {
+            (*time == start && matches!(head, Head::Unread)).then_some(*peer)
+        });
+        let indexes = Vec::from_iter(std::iter::once(index).chain(peers).take(MAX_OPENED_TOGETHER));
+
+        let sources = indexes.iter().map(|index| &self.sources[*index]);
+        let logs = sources.map(|source| (source.path.clone(), source.query.clone())).collect();
+        let readers = AsyncLogReader::open_several(logs).await;
+        self.readers.extend(indexes.into_iter().zip(readers));
     }
 
     /// Queues the next entry of a log. An error becomes its last entry. `is_behind` is set unless
@@ -268,6 +291,17 @@ mod tests {
         share_tail(&mut all, 10).await;
         source(dir.path(), &[4, 6, 7]);
         assert_eq!(read(all).await, [1, 2, 3, 4, 5, 6, 7]);
+    }
+
+    #[tokio::test]
+    async fn merges_more_logs_of_one_start_than_are_opened_together() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = SystemTime::UNIX_EPOCH;
+        let sources =
+            (1..=50).rev().map(|second| Source { start, ..source(dir.path(), &[second]) });
+        let sources = Vec::from_iter(sources);
+        std::fs::remove_file(dir.path().join("50")).unwrap();
+        assert_eq!(read(sources).await, Vec::from_iter(1..50));
     }
 
     #[tokio::test]
