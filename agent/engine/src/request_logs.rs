@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 use shoal_ingress::proxy::RequestRecord;
 use shoal_lock::Mutex;
 use shoal_proto::ServiceId;
-use shoal_proto::api::request_log::{RequestClass, RequestLine, RequestSelector};
+use shoal_proto::api::request_log::{RequestClass, RequestLine, RequestOutcome, RequestSelector};
 use shoal_runtime::{LineFilter, LogAppender, LogQuery};
 use shoal_spawn::sync::Modify as _;
 use tokio::sync::{Notify, watch};
@@ -170,16 +170,17 @@ struct Filter {
 
 impl LineFilter for Filter {
     fn matches(&self, line: &[u8]) -> bool {
-        let RequestLine::Request(request) = RequestLine::parse(line) else { return true };
-        self.selector.matches(&request)
-            && self
-                .search
-                .as_ref()
-                .is_none_or(|search| search.matches(request.to_string().as_bytes()))
+        if RequestOutcome::parse(line).is_some_and(|outcome| !self.selector.matches(outcome)) {
+            return false;
+        }
+        self.search.as_ref().is_none_or(|search| match RequestLine::parse(line) {
+            RequestLine::Request(request) => search.matches(request.to_string().as_bytes()),
+            RequestLine::Dropped { .. } | RequestLine::Notice { .. } => true,
+        })
     }
 
     fn is_note(&self, line: &[u8]) -> bool {
-        !matches!(RequestLine::parse(line), RequestLine::Request(_))
+        RequestOutcome::parse(line).is_none()
     }
 }
 

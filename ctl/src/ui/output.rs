@@ -59,8 +59,13 @@ pub(crate) fn lines(text: &str) -> anyhow::Result<()> {
 /// Escapes control characters in Rust syntax (`\u{1b}`, `\n`), producing one line that is safe to
 /// display.
 pub(crate) fn sanitize(text: impl Display) -> String {
+    let text = text.to_string();
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return text;
+    }
+
     let mut shown = String::new();
-    for letter in text.to_string().chars() {
+    for letter in text.chars() {
         // Also escape bidirectional control characters (Unicode Standard Annex #9).
         match letter {
             letter if letter.is_control() => shown.extend(letter.escape_default()),

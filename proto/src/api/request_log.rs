@@ -77,6 +77,21 @@ pub struct LoggedRequest {
     pub error: Option<String>,
 }
 
+/// The fields of a [`LoggedRequest`] that a [`RequestSelector`] tests.
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+pub struct RequestOutcome {
+    status: u16,
+    latency_ms: f64,
+}
+
+impl RequestOutcome {
+    /// Decodes a stored line without copying its text. Returns `None` unless it is a request.
+    #[must_use]
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        serde_json::from_slice(line).ok()
+    }
+}
+
 /// The text that `ctl` prints and that a search matches.
 impl fmt::Display for LoggedRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -123,7 +138,9 @@ impl RequestLine {
     #[must_use]
     pub fn parse(line: &[u8]) -> Self {
         let notice = |_| Self::Notice { notice: String::from_utf8_lossy(line).into_owned() };
-        serde_json::from_slice(line).unwrap_or_else(notice)
+        // Most lines are requests. An untagged enum would first decode them into a generic tree.
+        let request = serde_json::from_slice(line).map(Self::Request);
+        request.or_else(|_| serde_json::from_slice(line)).unwrap_or_else(notice)
     }
 }
 
@@ -176,7 +193,7 @@ impl RequestSelector {
 
     /// Returns whether `request` is selected.
     #[must_use]
-    pub fn matches(&self, request: &LoggedRequest) -> bool {
+    pub fn matches(&self, request: RequestOutcome) -> bool {
         let is_slower = |limit: Duration| request.latency_ms > limit.as_secs_f64() * 1000.0;
         self.statuses.iter().any(|range| range.contains(&request.status))
             && self.slower_than.is_none_or(is_slower)
@@ -247,7 +264,7 @@ mod tests {
             };
             let selector = RequestSelector::new(&filter).unwrap();
             let found = requests.into_iter().filter(|&(status, latency_ms)| {
-                selector.matches(&LoggedRequest { status, latency_ms, ..LoggedRequest::default() })
+                selector.matches(RequestOutcome { status, latency_ms })
             });
             assert_eq!(Vec::from_iter(found.map(|(status, _)| status)), selected, "{filter:?}");
             let included = RequestClass::ALL.into_iter().filter(|class| selector.includes(*class));
@@ -266,6 +283,10 @@ mod tests {
         );
         request.stack_revision = Some(7);
         assert_eq!(request.to_string(), "500 GET shop.lan/cart 12ms stack_revision=7 id=a1 task=t");
+
+        let outcome = RequestOutcome { status: 500, latency_ms: 12.3 };
+        let lines: [&[u8]; 3] = [stored, br#"{"dropped":3}"#, b"lost"];
+        assert_eq!(lines.map(RequestOutcome::parse), [Some(outcome), None, None]);
 
         assert_eq!(RequestLine::parse(br#"{"dropped":3}"#), RequestLine::Dropped { dropped: 3 });
         assert_eq!(RequestLine::parse(b"lost"), RequestLine::Notice { notice: "lost".to_owned() });
