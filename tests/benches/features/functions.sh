@@ -33,8 +33,11 @@ grpc() {
         -H 'content-type: application/grpc' -H 'te: trailers' "http://localhost/shoal.v1.$1"
 }
 
-# dashboard PATH OPTION...: sends a request like a browser that has to connect first.
-dashboard() { http -k -b cookies -H "origin: $dashboard_url" "${@:2}" "$dashboard_url/api/$1"; }
+# dashboard PATH OPTION...: sends a request like a browser that has to connect first. Browsers use
+# X25519 with this server, whereas a host's OpenSSL configuration may prefer the much slower P-384.
+dashboard() {
+    http -k --curves X25519 -b cookies -H "origin: $dashboard_url" "${@:2}" "$dashboard_url/api/$1"
+}
 
 grpc_web() {
     dashboard "shoal.v1.$1" -D headers --data-binary @request \
