@@ -6,7 +6,8 @@
 //!
 //! While a task waits for its ports, the socket counters of its network namespace are polled, and a
 //! change triggers the check. Reading the table itself makes the kernel walk all of the host's
-//! connections, which is too slow to repeat at that rate.
+//! connections, which is too slow to repeat at that rate. For the same reason, a task whose ports
+//! work is checked rarely while its counters stay the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -28,6 +29,8 @@ use crate::node::{Assigned, Node, RoutedTask};
 use crate::span;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// Maximum interval between the checks of a task whose ports work and whose counters are unchanged.
+const SETTLED_INTERVAL: Duration = Duration::from_secs(120);
 /// First interval between the checks of a closed port, which a starting server is about to open.
 const INITIAL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval for polling the socket counters of a task that waits for its ports.
@@ -77,6 +80,8 @@ pub(super) struct PortWatcher {
     next_check: Instant,
     /// The task's [`socket_counts`] before the last check.
     counts: SocketCounts,
+    /// The time until which unchanged counters confirm the last check.
+    settled_until: Instant,
     probes: AcceptProbes,
 }
 
@@ -88,6 +93,7 @@ impl PortWatcher {
             interval: INITIAL_INTERVAL,
             next_check: Instant::now(),
             counts: SocketCounts::default(),
+            settled_until: Instant::now(),
             probes: AcceptProbes::default(),
         }
     }
@@ -128,10 +134,19 @@ impl PortWatcher {
             }
 
             let Some(routed) = &self.routed else { continue };
-            let counts = if is_waiting { socket_counts(pid) } else { self.counts };
+            let counts = socket_counts(pid);
+            let is_confirmed = counts == self.counts && Instant::now() < self.settled_until;
+            if is_confirmed && is_working(status) {
+                self.next_check = Instant::now() + CHECK_INTERVAL;
+                continue;
+            }
+
             let gate = task.port_gate.as_ref();
             let found = Box::pin(check(routed, status, gate, &mut self.probes)).await;
             self.counts = counts;
+            // The check of a waiting task omits the TLS handshakes.
+            let validity = if is_waiting { Duration::ZERO } else { SETTLED_INTERVAL };
+            self.settled_until = Instant::now() + validity;
 
             // A server that is ready must not be reported as not accepting connections.
             if self.probes.is_result_imminent() {
@@ -160,7 +175,16 @@ impl PortWatcher {
     fn check_soon(&mut self) {
         self.interval = INITIAL_INTERVAL;
         self.next_check = Instant::now();
+        self.settled_until = Instant::now();
     }
+}
+
+/// Returns whether a task has routed ports, all of which are open and have passed their TLS checks.
+fn is_working(status: &TaskStatus) -> bool {
+    let works = |port: &RoutedPort| {
+        port.open && port.tls_checks.values().all(|result| *result == TLS_WORKS)
+    };
+    !status.routed_ports.is_empty() && status.routed_ports.iter().all(works)
 }
 
 fn target_ports(task: &RoutedTask) -> BTreeSet<u16> {
@@ -386,6 +410,24 @@ mod tests {
 
             waive_closed_ports(&mut status, gate);
             assert_eq!(status.missing_port().is_none(), is_ready, "{case}");
+        }
+    }
+
+    #[test]
+    fn only_working_ports_may_skip_a_check() {
+        let port = |open, tls| RoutedPort {
+            open,
+            tls_checks: [(String::new(), tls)].into(),
+            ..RoutedPort::default()
+        };
+        for (routed_ports, expected) in [
+            (vec![], false),
+            (vec![port(true, TLS_WORKS)], true),
+            (vec![port(true, TLS_WORKS), port(false, TLS_WORKS)], false),
+            (vec![port(true, TLS_WORKS + 1)], false),
+        ] {
+            let status = TaskStatus { routed_ports, ..TaskStatus::default() };
+            assert_eq!(is_working(&status), expected, "{status:?}");
         }
     }
 
