@@ -27,8 +27,10 @@ services:
     command: sh /replica.sh
     environment: *client
     configs: [replica.sh]
-    # Each replica gets its own anonymous volume.
-    volumes: ["/var/lib/postgresql"]
+    # Each replica gets its own anonymous volume. It is disposable, so a replica that was removed
+    # returns with a new base backup. Its old data could be too old to catch up.
+    volumes:
+      - {type: volume, target: /var/lib/postgresql, x-shoal-disposable: true}
     stop_signal: SIGINT
     healthcheck: *check
     depends_on:
