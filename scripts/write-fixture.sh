@@ -34,6 +34,7 @@ clean_up() {
 trap clean_up EXIT
 install -s -D -t "$work/srv/tmp/bin" "$binaries"/{agent,ctl}
 cp -R tests/fixtures/recipe tests/src/git_server.py "$work/srv/tmp"
+cp agent/engine/corpus/postgres/17.tar.gz "$work/srv/tmp/postgres.tar.gz"
 # The recipe gets a disk of its own, because an agent records the source of a bind mount.
 PATH=$PATH:/usr/sbin mkfs.ext4 -q -d "$work/srv" "$work/disk" 16G >/dev/null
 
