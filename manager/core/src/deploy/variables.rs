@@ -68,7 +68,7 @@ struct Occurrences {
     count: usize,
 }
 
-/// What gives a variable its value.
+/// The origin of a variable's value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Supplier {
     /// The stack's source, from which the value is interpolated into any field.

@@ -76,8 +76,8 @@ pub enum CloneError {
     /// The stack whose data a preview awaits may no longer give it.
     #[error(
         "stack {data} was removed, has become production or is no longer chosen for previews; an \
-         admin can choose it again (--preview-data), or remove the preview with \"ctl stack rm \
-         {preview}\""
+         admin can choose it again (--preview-data), or remove the preview (\"ctl stack rm \
+         {preview}\")"
     )]
     PreviewDataGone {
         /// The stack with the data.
