@@ -102,21 +102,17 @@ examples/images/pack.sh target/test-images nginx python postgres
 ! is_selected cluster/application || examples/images/pack.sh target/test-images webapp
 examples/hello/image.sh >target/test-images/hello.tar
 
-# The programs that measure a library in process are examples, which share the agent's release build.
-# The others drive real agents: they use the development build, with optimized load generators.
-examples=() benches=()
+# One release build serves the agent and all programs, so that no crate is compiled twice.
+targets=(--bin agent --bin ctl)
 for program in $(sed 's|[/ ].*||' <<<"$parts" | sort -u); do
     case $program in
-    host | cluster | network | features | config) benches+=(--bench "$program") ;;
-    *) examples+=(--example "$program") ;;
+    host | cluster | network | features | config) targets+=(--bench "$program") ;;
+    *) targets+=(--example "$program") ;;
     esac
 done
-build() {
-    cargo build --workspace --message-format json-render-diagnostics "$@" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
-}
 say "building"
-programs=$(build --release --bin agent --bin ctl "${examples[@]}")
-[ ${#benches[@]} = 0 ] || programs+=$'\n'$(build --config profile.dev.package.shoal-tests.opt-level=2 "${benches[@]}")
+programs=$(cargo build --workspace --release --message-format json-render-diagnostics "${targets[@]}" |
+    sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 
 old=
 if [ -n "${FROM:-}" ]; then
