@@ -103,7 +103,8 @@ pub(super) fn services<'a>(store: &'a Store, stack: &str) -> Vec<&'a Service> {
 /// Classifies a volume that has a copy.
 pub(super) fn of_record(store: &Store, volume: &Volume) -> Protection {
     // An unwritten named volume is still listed, because its service is about to write to it.
-    if volume.is_anonymous() && !volume.holds_data() {
+    let is_empty_anonymous = volume.is_anonymous() && !volume.holds_data();
+    if is_empty_anonymous || volume.only_remembers_images() {
         return Protection::Ignored;
     }
     if !is_in_use(store, volume) {

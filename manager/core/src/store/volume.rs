@@ -138,6 +138,15 @@ impl Volume {
         self.is_path() || self.storage.shared || !self.storage.options.is_empty()
     }
 
+    /// Returns whether the record exists only for the images that have written to shared storage.
+    pub(crate) fn only_remembers_images(&self) -> bool {
+        self.storage.backup_only
+            && self.storage.shared
+            && self.services().next().is_none()
+            && self.operation.is_none()
+            && self.backup.succeeded_at.is_none()
+    }
+
     /// Returns whether `snapshot` has the data of this record, not of another with the same name.
     #[must_use]
     pub fn is_source_of(&self, snapshot: &v1::VolumeSnapshot) -> bool {

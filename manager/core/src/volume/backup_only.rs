@@ -1,7 +1,8 @@
 //! Gives a record to data that a backup policy covers but that no task claims: shared storage,
 //! read-only project paths, system paths, and the host paths of global services.
 //!
-//! Such a record pins no task. Its node is the node that runs the backups.
+//! Such a record pins no task. Its node is the node that runs the backups. Shared storage also has a
+//! record without a policy, to remember the image that has written it.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,8 +49,12 @@ pub(super) fn records(
         if !names.insert(volume.unique_name()) {
             continue;
         }
-        let is_known = store.volume(volume.id).is_some_and(|old| old.storage.backup_only);
-        if !is_known && !is_covered(&volume) {
+        // An image is no reason to take over the record of local data with the same name.
+        let is_needed = match store.volume(volume.id) {
+            Some(old) => old.storage.backup_only,
+            None => has_pinned_writer(&volume, &users),
+        };
+        if !is_needed && !is_covered(&volume) {
             continue;
         }
 
@@ -65,7 +70,9 @@ pub(super) fn records(
         if records.contains_key(&old.id) || old.running_operation().is_some() {
             continue;
         }
-        if old.operation.is_none() && old.backup.succeeded_at.is_none() {
+        let remembers_image =
+            old.users.iter().any(|user| !user.image.is_empty()) && old.storage.shared;
+        if old.operation.is_none() && old.backup.succeeded_at.is_none() && !remembers_image {
             changes.delete(&Object::Volume(Arc::clone(old)));
             continue;
         }
@@ -76,6 +83,14 @@ pub(super) fn records(
     }
 
     records.into_values().collect()
+}
+
+/// Returns whether the record has the image of a service that writes to the data.
+fn has_pinned_writer(volume: &Volume, users: &Users<'_>) -> bool {
+    users.iter().any(|(service, mount)| {
+        let user = volume.user(&service.spec.name);
+        volume.storage.shared && !mount.read_only && user.is_some_and(|user| !user.image.is_empty())
+    })
 }
 
 /// Returns the data that services mount but no task claims, by name and location.

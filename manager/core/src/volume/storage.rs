@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use shoal_proto::v1::{Mount, MountType, TaskState};
 
+use super::writers::is_on_shared_storage;
 use super::{backup_only, mounts};
 use crate::clock_random::Context;
 use crate::store::{Changes, Event, Object, Store, Volume};
@@ -51,8 +52,12 @@ pub(crate) fn reconcile(
         || store
             .stacks()
             .any(|stack| stack.spec.volumes.iter().any(|volume| volume.backup.is_some()));
-    // Only a policy justifies a scan of all services. Manual backups need just the options below.
-    let mut volumes = match has_policy || store.volumes().any(|volume| volume.storage.backup_only) {
+    let mut all_mounts = store.services().flat_map(|service| mounts::of_service(service));
+    // Locating every mount's data is costly. Manual backups need just the options below.
+    let needs_records = has_policy
+        || store.volumes().any(|volume| volume.storage.backup_only)
+        || all_mounts.any(|mount| is_on_shared_storage(store, mount));
+    let mut volumes = match needs_records {
         true => backup_only::records(store, is_covered, context, changes),
         false => Vec::new(),
     };

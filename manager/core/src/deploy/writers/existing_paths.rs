@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use shoal_proto::NodeId;
 use shoal_proto::spec::template::has_placeholders;
@@ -164,11 +165,12 @@ impl Adoption<'_> {
     fn is_known(&self, service: &Service, path: &str, eligible: &[&Node]) -> bool {
         let is_on_removed_node =
             |record: &Volume| record.node.is_some_and(|node| self.store.node(node).is_none());
-        let mut records = self.store.volumes_named(path);
+        let pins_tasks = |record: &&Arc<Volume>| !record.storage.shared;
+        let mut records = self.store.volumes_named(path).filter(pins_tasks);
         records
             .any(|record| record.user(&service.spec.name).is_some() || is_on_removed_node(record))
             || eligible.iter().any(|node| {
-                self.store.volume_on(path, node.id).is_some()
+                self.store.volume_on(path, node.id).filter(pins_tasks).is_some()
                     || node.copy(path).is_some_and(|copy| !copy.stale)
             })
     }

@@ -75,10 +75,10 @@ fn network_volume_pins_nothing_and_its_restore_stops_all_users() {
 }
 
 #[test]
-fn saved_shared_storage_keeps_the_image_of_its_removed_service() {
+fn shared_storage_keeps_the_image_of_its_removed_service() {
     let image = |digit: &str| format!("db:1@sha256:{}", digit.repeat(64));
-    for name in ["share", "/mnt/nas"] {
-        let mut leader = Leader::with_backup_policy();
+    for (name, has_policy) in [("share", false), ("/mnt/nas", false), ("share", true)] {
+        let mut leader = if has_policy { Leader::with_backup_policy() } else { Leader::new(2) };
         let mut spec = project(&[("db", 1, name)]);
         let options = [("type", "nfs"), ("device", "files:/share")];
         let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
@@ -90,7 +90,7 @@ fn saved_shared_storage_keeps_the_image_of_its_removed_service() {
             key: name.into(),
             name: name.into(),
             options,
-            backup: Some(BackupPolicy::default()),
+            backup: has_policy.then(BackupPolicy::default),
             ..StackVolume::default()
         });
 
@@ -99,14 +99,48 @@ fn saved_shared_storage_keeps_the_image_of_its_removed_service() {
             set_image(&mut spec, "db", &image(digit));
             leader.submit(&spec).unwrap();
         }
-        let mut record = leader.volume_record(name);
-        record.backup.succeeded_at = Some(Default::default());
-        leader.store_object(record);
         leader.submit(&project(&[("other", 1, "data")])).unwrap();
 
         let user = leader.volume_record(name).users.remove(0);
         assert_eq!((user.former, user.image), (true, image("b")), "{name}");
+        assert!(leader.volume_record(name).only_remembers_images(), "{name}");
     }
+}
+
+fn pinned_database(on_network: bool) -> StackSpec {
+    let mut spec = project(&[("db", 1, "data")]);
+    set_image(&mut spec, "db", &format!("db:1@sha256:{}", "a".repeat(64)));
+    task_of(&mut spec, "db").set_image_origin(ImageOrigin::Registry);
+    let options = [("type", "nfs"), ("device", "files:/share")];
+    let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    mount_of(&mut spec, "db").volume =
+        on_network.then(|| VolumeOptions { options, ..VolumeOptions::default() });
+    spec
+}
+
+#[test]
+fn local_data_stays_tracked_while_its_name_is_used_for_a_network_volume() {
+    let mut leader = Leader::new(2);
+    leader.submit(&pinned_database(false)).unwrap();
+    let local = leader.volume_record("data");
+    leader.submit(&pinned_database(true)).unwrap();
+
+    let record = leader.volume_record("data");
+    assert!(!record.storage.backup_only);
+    assert_eq!((record.node, record.copy_id), (local.node, local.copy_id));
+}
+
+#[test]
+fn import_under_the_name_of_a_removed_network_volume_fills_a_local_volume() {
+    let mut leader = Leader::new(2);
+    leader.submit(&pinned_database(true)).unwrap();
+    leader.submit(&project(&[("other", 1, "files")])).unwrap();
+    assert!(leader.volume_record("data").only_remembers_images());
+
+    let filled = leader.cluster.with(|store, context| {
+        crate::volume_operation::request::volume_to_fill(store, "data", false, context).unwrap()
+    });
+    assert_eq!(filled.storage, Default::default());
 }
 
 #[test]
