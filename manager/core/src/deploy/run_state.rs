@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{
     AwaitedService, ManualStop, NodeAvailability, Remedy, RemedyKind, RunState,
-    SetRunStateResponse, TaskState, UpdateState,
+    SetRunStateResponse, StackRolloutState, TaskState, UpdateState,
 };
 
 use super::DeploySummary;
@@ -188,6 +188,16 @@ fn runs_old_spec(store: &Store, service: &Service) -> bool {
         })
 }
 
+/// Returns whether the service is part of a rollout that is rolled back unless it succeeds.
+fn is_undone_by_stop(store: &Store, service: &Service) -> bool {
+    let Some(stack) = service.stack.and_then(|id| store.stack(id)) else { return false };
+    stack.rollout.as_ref().is_some_and(|rollout| {
+        rollout.state() == StackRolloutState::InProgress
+            && rollout.services.iter().any(|target| target.id == service.id.to_string())
+            && stack.undoes_failure_of(rollout)
+    })
+}
+
 fn stop_warnings(store: &Store, service: &Service) -> Vec<String> {
     let name = &service.spec.name;
     let lost = store.service_tasks(service.id).filter(|task| store.is_lost(task));
@@ -197,12 +207,14 @@ fn stop_warnings(store: &Store, service: &Service) -> Vec<String> {
         format!("node {node} is unreachable and may run tasks of {name} until it reconnects")
     });
 
-    let unfinished = runs_old_spec(store, service).then(|| {
-        format!(
-            "the update of {name} has not finished; to start the previous version later, first \
+    let unfinished =
+        runs_old_spec(store, service).then(|| match is_undone_by_stop(store, service) {
+            true => format!("the update of {name} has not finished, so its deploy is rolled back"),
+            false => format!(
+                "the update of {name} has not finished; to start the previous version later, first \
              roll it back (\"ctl service rollback {name}\")"
-        )
-    });
+            ),
+        });
 
     let blocked = incomplete_dependency(store, service)
         .map(|other| format!("{name} will not start again until {other} has completed"));

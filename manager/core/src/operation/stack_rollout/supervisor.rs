@@ -314,10 +314,6 @@ fn conclude(
     if rollout.state() != RollingBack {
         rollout.verdicts = rollout::verdicts::of_targets(store, targets(&rollout));
     }
-    let wants_rollback = rollout.options.is_some_and(|options| options.rollback_on_failure)
-        && rollout.previous_revision != 0;
-    let is_image_update = !rollout.images.is_empty();
-    let must_undo = (wants_rollback || is_image_update) && !stack.removing;
 
     let state = match (rollout.state(), status.state()) {
         (RollingBack, RolloutState::Done) => RolledBack,
@@ -326,7 +322,7 @@ fn conclude(
             rollout.rollback_reasons = reasons;
             RollbackFailed
         }
-        _ if must_undo => {
+        _ if stack.undoes_failure_of(&rollout) => {
             rollout.reasons = reasons;
             record_stop(store, &mut rollout);
             match undo_in_turn(store, stack, &rollout, expired, is_missing, context) {

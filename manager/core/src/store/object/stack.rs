@@ -9,6 +9,14 @@ use super::Meta;
 use super::network::Network;
 
 impl Stack {
+    /// Returns whether the stack is rolled back if its `rollout` fails or is stopped.
+    pub(crate) fn undoes_failure_of(&self, rollout: &shoal_proto::v1::StackRollout) -> bool {
+        let wants_rollback = rollout.options.is_some_and(|options| options.rollback_on_failure)
+            && rollout.previous_revision != 0;
+        let is_image_update = !rollout.images.is_empty();
+        (wants_rollback || is_image_update) && !self.removing
+    }
+
     /// Returns whether the stack is active and declares `network` as non-external.
     #[must_use]
     pub fn declares(&self, network: &Network) -> bool {

@@ -22,6 +22,25 @@ fn stopping_a_service_does_not_prevent_the_automatic_rollback() {
 }
 
 #[test]
+fn stop_advises_a_rollback_only_if_none_follows() {
+    for (rollback_on_failure, warning, image) in
+        [(true, "its deploy is rolled back", "web:1"), (false, "first roll it back", "web:2")]
+    {
+        let mut site = Site { min_serving: 0, ..Site::running(&[app(1)]) };
+        site.options.rollback_on_failure = rollback_on_failure;
+        site.submit(&app(2)).unwrap();
+        let stopped = site.cluster.commit(|store, context, changes| {
+            let web = &**store.service_by_name("app_web").unwrap();
+            deploy::set_run_state(store, vec![web], RunState::Stopped, context, changes).unwrap()
+        });
+
+        assert!(stopped.warnings[0].contains(warning), "{stopped:?}");
+        site.settle();
+        assert_eq!(site.web().image(), image);
+    }
+}
+
+#[test]
 fn automatic_rollback_starts_nothing_in_a_stopped_stack() {
     let mut site = Site { min_serving: 0, ..Site::running(&[app_with_tool(1)]) };
     site.options.rollback_on_failure = true;
