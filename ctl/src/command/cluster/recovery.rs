@@ -194,7 +194,7 @@ async fn wait_for_volumes(client: &Client) -> anyhow::Result<ClusterRecovery> {
         let recovery = status_with_retry(client).await?.recovery.unwrap_or_default();
         for volume in &recovery.volumes {
             if shown.insert(volume.id.clone(), volume.state) != Some(volume.state) {
-                progress(volume).into_iter().try_for_each(output::line)?;
+                progress(volume).into_iter().try_for_each(|text| output::lines(&text))?;
             }
         }
         if !recovery.is_starting() {
@@ -204,6 +204,7 @@ async fn wait_for_volumes(client: &Client) -> anyhow::Result<ClusterRecovery> {
     }
 }
 
+/// Describes the state of a volume. The message of a failed load has the lines of its output.
 fn progress(volume: &RecoveredVolume) -> Option<String> {
     let RecoveredVolume { name, message, snapshot_id, .. } = volume;
     let age = time::ago(volume.snapshot_at.as_ref()).to_lowercase();
