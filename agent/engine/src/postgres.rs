@@ -5,6 +5,7 @@
 //! length in them decides an allocation. Every function blocks.
 
 mod auto_conf;
+mod chunk_digest;
 mod control;
 mod data_dir;
 mod error;
@@ -16,6 +17,7 @@ mod segment;
 pub(crate) mod tests;
 
 pub(crate) use auto_conf::{AUTO_CONF, reset_copy, set_keep_size};
+pub(crate) use chunk_digest::ChunkDigest;
 pub(crate) use control::{Control, Parameters, WalLevel};
 pub(crate) use data_dir::DataDir;
 pub(crate) use error::{PostgresError, Unsupported};

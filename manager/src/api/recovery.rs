@@ -145,8 +145,10 @@ impl Api {
         let Some((node, request)) = query.flatten() else { return Ok(conflict) };
 
         let log = self.read_log(&node, &request).await?;
+        let listings =
+            recovery::Listings { location: &request.location, snapshots: &snapshots, log: &log };
         let of_log =
-            recovery::choose_log(store, plan, entry, (snapshots, &log)).map_err(|error| {
+            recovery::choose_log(store, plan, entry, listings, choice).map_err(|error| {
                 let alternative = "\"--snapshots recorded\" restores the backup without the log";
                 Status::failed_precondition(format!("{error}; {alternative}"))
             })?;
@@ -186,9 +188,9 @@ fn conflict_message(
         mode == RecoveryMode::Resume || entry.state() != RecoveredVolumeState::Pending;
     match conflict {
         SnapshotConflict::Unrecorded if needs_choice => Some(format!(
-            "{name} has a snapshot that is newer than the restored state, which cannot tell whether \
-             it is genuine; use \"--snapshots newest\" if no node was compromised, or \"--snapshots \
-             recorded\" for the older data"
+            "{name} has a snapshot or log that is newer than the restored state, which cannot tell \
+             whether it is genuine; use \"--snapshots newest\" if no node was compromised, \
+             \"--snapshots recorded\" for the older data, or --force for that data and its verified log"
         )),
         SnapshotConflict::NewerBackup if ends_drill => Some(format!(
             "{name} has a newer backup than this drill; {}, or use --force to resume with the \

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use shoal_core::backup::record::wal_signers;
 use shoal_core::backup::run::contents;
 use shoal_core::backup_policy;
 use shoal_core::restore::replay::Archive;
@@ -91,7 +92,8 @@ impl Api {
                 self.read_log(node, &request)
             )?;
             let volume = (database.volume.name.as_str(), database.current_record(store));
-            let archive = Archive::new(volume, store, listed.snapshots, &log);
+            let signers = wal_signers(store, &request.location, &listed.snapshots);
+            let archive = Archive::new(volume, store, listed.snapshots, (&log, &signers));
             point.choose_log(index, archive, at, SystemTime::now()).map_err(point_status)?;
         }
         point.make_exact(store, at, purpose);

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use shoal_core::backup::check;
+use shoal_core::backup::record::wal_signers;
 use shoal_core::backup_policy;
 use shoal_core::restore::replay::{self, Archive, Replay};
 use shoal_core::restore::restore_point::snapshots_by;
@@ -121,7 +122,9 @@ impl Api {
             tokio::try_join!(self.volume_snapshots(source), self.read_log(node, &repository))?;
         // The record is about the volume's own repository.
         let volume = record_of(store, source).filter(|_| source.repository.is_none());
-        let archive = Archive::new((&source.volume, volume), store, all.snapshots.clone(), &log);
+        let signers = wal_signers(store, &repository.location, &all.snapshots);
+        let archive =
+            Archive::new((&source.volume, volume), store, all.snapshots.clone(), (&log, &signers));
 
         let chosen = match (at, select(&all.snapshots, "", &all.instance)) {
             (Some(at), _) => archive.until(at, SystemTime::now()),

@@ -80,6 +80,49 @@ impl ::prost::Name for WalBase {
         "/shoal.v1.WalBase".into()
     }
 }
+/// A key whose signature makes a part of a chain trusted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WalSigner {
+    /// The chain's ID.
+    #[prost(string, tag = "1")]
+    pub chain: ::prost::alloc::string::String,
+    /// The Ed25519 public key in hex. If it is empty, the parts up to `limit` need no signature.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    /// Set once another key or another chain has taken over.
+    #[prost(message, optional, tag = "3")]
+    pub limit: ::core::option::Option<WalLimit>,
+}
+impl ::prost::Name for WalSigner {
+    const NAME: &'static str = "WalSigner";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WalSigner".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WalSigner".into()
+    }
+}
+/// The end of the log for which a signer is trusted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WalLimit {
+    /// The position (LSN) after the last record.
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    /// The time up to which the log was saved.
+    #[prost(message, optional, tag = "2")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for WalLimit {
+    const NAME: &'static str = "WalLimit";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WalLimit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WalLimit".into()
+    }
+}
 /// What the cluster knows about the continuous backup of a volume.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WalStatus {
@@ -160,6 +203,9 @@ pub struct ReportWalRequest {
     /// IDs of the chains of which the repository lacks a needed part.
     #[prost(string, repeated, tag = "10")]
     pub lost_chains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The public key with which the node signs its parts. See WalSigner.
+    #[prost(string, tag = "11")]
+    pub signer: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ReportWalRequest {
     const NAME: &'static str = "ReportWalRequest";
@@ -214,12 +260,32 @@ impl ::prost::Name for SaveWalResponse {
         "/shoal.v1.SaveWalResponse".into()
     }
 }
-/// The log that a restore replays on its snapshot.
+/// A snapshot in the log's repository.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WalPart {
+    /// The snapshot's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The signed digest of its files.
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+}
+impl ::prost::Name for WalPart {
+    const NAME: &'static str = "WalPart";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WalPart".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WalPart".into()
+    }
+}
+/// The log that a restore replays on its snapshot.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WalReplay {
-    /// IDs of the snapshots in the log's repository, in the order of the log.
-    #[prost(string, repeated, tag = "1")]
-    pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// In the order of the log.
+    #[prost(message, repeated, tag = "1")]
+    pub parts: ::prost::alloc::vec::Vec<WalPart>,
     /// The position at which the last part ends.
     #[prost(uint64, tag = "2")]
     pub end: u64,
@@ -5065,7 +5131,7 @@ impl ::prost::Name for FormerNode {
     }
 }
 /// The recovery of one volume.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecoveredVolume {
     /// ID of the volume's record.
     #[prost(string, tag = "1")]
@@ -5117,8 +5183,8 @@ impl ::prost::Name for RecoveredVolume {
         "/shoal.v1.RecoveredVolume".into()
     }
 }
-/// What to do with the snapshots that are newer than the restored state, which cannot tell whether
-/// they are genuine.
+/// What to do with the snapshots that are newer than the restored state, and with log that an unknown
+/// key has signed. The restored state cannot tell whether they are genuine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum SnapshotChoice {
@@ -8246,6 +8312,9 @@ pub struct WalAssignment {
     /// The oldest base of each chain in the window. The log that follows it must be kept.
     #[prost(message, repeated, tag = "7")]
     pub needed: ::prost::alloc::vec::Vec<WalBase>,
+    /// The keys whose parts a restore trusts.
+    #[prost(message, repeated, tag = "8")]
+    pub signers: ::prost::alloc::vec::Vec<WalSigner>,
 }
 impl ::prost::Name for WalAssignment {
     const NAME: &'static str = "WalAssignment";
@@ -43126,10 +43195,13 @@ pub struct SnapshotRecordState {
     /// Whether all snapshots have vanished at once in that time.
     #[prost(bool, tag = "8")]
     pub replaced: bool,
-    /// Whether a node that does not report its snapshots has changed the repository, so that the record
-    /// must be taken from the next listing.
+    /// Whether the snapshots must be taken from the next listing, because there has been none, or a node
+    /// that does not report its snapshots has changed the repository.
     #[prost(bool, tag = "9")]
     pub outdated: bool,
+    /// The keys that have signed the log of a continuous backup, in the order of their last use.
+    #[prost(message, repeated, tag = "10")]
+    pub wal_signers: ::prost::alloc::vec::Vec<WalSigner>,
 }
 impl ::prost::Name for SnapshotRecordState {
     const NAME: &'static str = "SnapshotRecordState";

@@ -3,6 +3,8 @@
 //!
 //! Stored backups depend on the names and tags here, so none of them may change.
 
+mod signature;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,6 +12,7 @@ use crate::v1::{
     BackupPolicy, BackupSecrets, ContinuousBackup, ReadSnapshotsRequest, VolumeSnapshot, WalBase,
     WalChain,
 };
+pub use signature::{SigningKey, is_public_key, trusted_parts};
 
 /// The name of the log's restic repository, inside the repository of its volume.
 pub const REPOSITORY_DIR: &str = "_wal";
@@ -80,19 +83,31 @@ pub struct Part {
     pub service: String,
     /// The revisions of the stacks that used the volume, as in a snapshot of its files.
     pub revisions: String,
+    /// The digest of the files with the log up to `end`. The snapshot may have later files too.
+    pub digest: String,
+    /// The public key of the node that has saved the part, in hex.
+    pub signer: String,
+    /// The signature of all fields above but `id`, in hex.
+    pub signature: String,
 }
 
 impl Part {
+    fn until_millis(&self) -> u128 {
+        self.until.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
+    }
+
     /// Returns the tags that describe the part, apart from its revisions.
     #[must_use]
     pub fn labels(&self) -> BTreeMap<String, String> {
-        let until = self.until.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let labels = [
             ("chain", self.chain.clone()),
             ("start", self.start.to_string()),
             ("end", self.end.to_string()),
-            ("until", until.to_string()),
+            ("until", self.until_millis().to_string()),
             ("service", self.service.clone()),
+            ("digest", self.digest.clone()),
+            ("signer", self.signer.clone()),
+            ("signature", self.signature.clone()),
         ];
         labels.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
@@ -101,15 +116,36 @@ impl Part {
     #[must_use]
     pub fn from_snapshot(snapshot: &VolumeSnapshot) -> Option<Self> {
         let number = |key: &str| snapshot.labels.get(key)?.parse::<u64>().ok();
+        let text = |key: &str| snapshot.labels.get(key).cloned().unwrap_or_default();
         Some(Self {
             id: snapshot.id.clone(),
             chain: snapshot.labels.get("chain")?.clone(),
             start: number("start")?,
             end: number("end")?,
             until: UNIX_EPOCH.checked_add(Duration::from_millis(number("until")?))?,
-            service: snapshot.labels.get("service").cloned().unwrap_or_default(),
+            service: text("service"),
             revisions: snapshot.revisions.clone(),
+            digest: text("digest"),
+            signer: text("signer"),
+            signature: text("signature"),
         })
+    }
+}
+
+impl Default for Part {
+    fn default() -> Self {
+        Self {
+            id: String::new(),
+            chain: String::new(),
+            start: 0,
+            end: 0,
+            until: UNIX_EPOCH,
+            service: String::new(),
+            revisions: String::new(),
+            digest: String::new(),
+            signer: String::new(),
+            signature: String::new(),
+        }
     }
 }
 
@@ -141,7 +177,7 @@ pub fn reach(parts: &[Part], base: &WalBase) -> u64 {
 mod tests {
     use super::*;
 
-    fn part(chain: &str, start: u64, end: u64) -> Part {
+    pub(super) fn part(chain: &str, start: u64, end: u64) -> Part {
         Part {
             id: format!("{start}-{end}"),
             chain: chain.to_owned(),
@@ -150,6 +186,8 @@ mod tests {
             until: UNIX_EPOCH + Duration::from_millis(end),
             service: "shop_db".to_owned(),
             revisions: "shop:3".to_owned(),
+            digest: "d1".to_owned(),
+            ..Part::default()
         }
     }
 
@@ -170,7 +208,7 @@ mod tests {
 
     #[test]
     fn tags_keep_a_part_and_a_base() {
-        let part = part("a", 8, u64::from(u32::MAX) + 8);
+        let part = SigningKey::from_seed([1; 32]).sign(part("a", 8, u64::from(u32::MAX) + 8));
         let snapshot = VolumeSnapshot {
             id: part.id.clone(),
             labels: part.labels(),

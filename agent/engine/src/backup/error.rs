@@ -56,6 +56,8 @@ pub(crate) enum BackupError {
     NoRepository { location: String },
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
+    #[error("cannot sign the log: {0}")]
+    Signing(io::Error),
     #[error("the password secret must exist and contain text")]
     Password,
     #[error(

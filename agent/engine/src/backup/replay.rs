@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use shoal_proto::api::time::{std_duration, system_time};
-use shoal_proto::v1::{BackupJob, BackupSecrets, DumpLoader, MountType, WalReplay};
+use shoal_proto::v1::{BackupJob, BackupSecrets, DumpLoader, MountType, WalPart, WalReplay};
 use shoal_proto::volume::wal;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -47,7 +47,8 @@ const ORIGIN_LIMIT_SINCE: u32 = 18;
 /// The downloaded parts of a log. They are deleted when this is dropped.
 pub(crate) struct SavedLog {
     _scratch: Scratch,
-    dirs: Vec<PathBuf>,
+    /// The directory and the digest of each part, in the order of the log.
+    parts: Vec<(PathBuf, String)>,
 }
 
 /// Downloads the log that the job of `volume` replays, if any.
@@ -62,10 +63,10 @@ pub(crate) async fn download_log(
     let secrets = &repository.secrets.unwrap_or_default();
     let scratch = Scratch::new(&node.data_dir);
 
-    let download = async |(index, id): (usize, String)| {
-        let dir = scratch.subdir(&index.to_string())?;
+    let download = async |(index, WalPart { id, digest })| {
+        let dir = scratch.subdir(&format!("{index}"))?;
         match extract(node, location, secrets, &id, &[], &dir).await {
-            Ok(()) => Ok(dir),
+            Ok(()) => Ok((dir, digest)),
             Err(error) => {
                 let reason = format!("cannot read its part {id:.8}: {error}");
                 Err(BackupError::Replay { volume: volume.to_owned(), reason })
@@ -73,8 +74,9 @@ pub(crate) async fn download_log(
         }
     };
     let downloads: Vec<_> = plan.parts.iter().cloned().enumerate().map(download).collect();
-    let dirs = stream::iter(downloads).buffer_unordered(MAX_DOWNLOADS).try_collect().await?;
-    Ok(Some(SavedLog { _scratch: scratch, dirs }))
+    // A later part must overwrite what an earlier signer has saved beyond its limit.
+    let parts = stream::iter(downloads).buffered(MAX_DOWNLOADS).try_collect().await?;
+    Ok(Some(SavedLog { _scratch: scratch, parts }))
 }
 
 /// Brings the snapshot in the staging directory to the time of the job's replay. Returns warnings.
@@ -92,8 +94,8 @@ pub(crate) async fn replay(
 
     let work = async {
         let graft = block_in_place(|| Graft::open(&dir))?;
-        for part in &log.dirs {
-            block_in_place(|| graft.add_chunks(part))?;
+        for (chunks, digest) in &log.parts {
+            block_in_place(|| graft.add_chunks(chunks, digest))?;
             // This lets a full disk or a cancellation end the work.
             tokio::task::yield_now().await;
         }

@@ -40,6 +40,8 @@ pub(crate) enum PostgresError {
     ControlChecksum,
     #[error("the saved log is damaged or incomplete: it ends at {}, not at {}", lsn(*.found), lsn(*.expected))]
     Damaged { found: u64, expected: u64 },
+    #[error("the saved log is damaged or incomplete: a part differs from what its node has signed")]
+    Changed,
     #[error("cannot access the data directory: {0}")]
     Io(#[from] io::Error),
 }

@@ -12,6 +12,7 @@ use std::time::SystemTime;
 use shoal_files::SafeDir;
 use shoal_proto::v1::WalCursor;
 
+use super::chunk_digest::signed_names;
 use super::data_dir::{names, open, remove};
 use super::{Control, DataDir, Parameters, PostgresError, Reader, RecordKind, Unsupported};
 
@@ -53,11 +54,12 @@ impl Graft {
         Ok(Self { wal: data.wal()?, data, control, base, parameters })
     }
 
-    /// Writes the chunks in `dir` to their segments, and deletes them. Ignores all other files.
-    pub(crate) fn add_chunks(&self, dir: &Path) -> io::Result<()> {
+    /// Writes the chunks in `dir` that have `digest` to their segments, and deletes them. Ignores all
+    /// other files.
+    pub(crate) fn add_chunks(&self, dir: &Path, digest: &str) -> Result<(), PostgresError> {
         let segments = self.control.segments;
         let dir = SafeDir::from_path(dir)?;
-        for name in names(&dir, usize::MAX)? {
+        for name in signed_names(&dir, digest)? {
             let Some(start) = segments.chunk_start(&name) else { continue };
             let Some(mut chunk) = open(&dir, &name)? else { continue };
 

@@ -11,6 +11,7 @@ const REPLACED_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Returns the chains of which `parts` lack something between the oldest base and the recorded end.
 pub(super) fn lost_chains(parts: &[Part], assignment: &WalAssignment) -> Vec<String> {
+    let parts = &wal::trusted_parts(parts, &assignment.signers);
     let lost = assignment.needed.iter().filter(|base| {
         let chain = assignment.chains.iter().find(|chain| chain.id == base.chain);
         chain.is_some_and(|chain| !chain.lost && wal::reach(parts, base) < chain.end())
@@ -21,14 +22,16 @@ pub(super) fn lost_chains(parts: &[Part], assignment: &WalAssignment) -> Vec<Str
 /// Returns the snapshots that a later upload of their part has replaced, and those that are older than
 /// the window and than every base in it.
 pub(super) fn expired(parts: &[Part], assignment: &WalAssignment, now: SystemTime) -> Vec<String> {
+    // A forged part must not make a genuine one expire.
+    let trusted = wal::trusted_parts(parts, &assignment.signers);
     let mut ends = BTreeMap::new();
-    for part in parts {
+    for part in &trusted {
         let end = ends.entry((&part.chain, part.start)).or_insert(part.end);
         *end = part.end.max(*end);
     }
 
     let is_older = |part: &Part, age| now.duration_since(part.until).is_ok_and(|own| own > age);
-    let is_replaced = |part: &Part| ends[&(&part.chain, part.start)] > part.end;
+    let is_replaced = |part: &Part| ends.get(&(&part.chain, part.start)) > Some(&part.end);
     let is_needed = |part: &Part| {
         let mut bases = assignment.needed.iter();
         bases.any(|base| base.chain == part.chain && base.position <= part.end)
@@ -42,7 +45,8 @@ pub(super) fn expired(parts: &[Part], assignment: &WalAssignment, now: SystemTim
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{WalBase, WalChain, WalCursor};
+    use shoal_proto::v1::{WalBase, WalChain, WalCursor, WalSigner};
+    use shoal_proto::volume::wal::SigningKey;
 
     use super::*;
 
@@ -56,8 +60,7 @@ mod tests {
             start,
             end,
             until: SystemTime::UNIX_EPOCH + NOW - Duration::from_secs(hours * 3600),
-            service: String::new(),
-            revisions: String::new(),
+            ..Part::default()
         };
         rows.iter().map(part).collect()
     }
@@ -84,6 +87,18 @@ mod tests {
         ]);
         let expired = expired(&parts, &assignment(15, 30), SystemTime::UNIX_EPOCH + NOW);
         assert_eq!(expired, ["before the base", "replaced", "old chain"]);
+    }
+
+    #[test]
+    fn forged_part_neither_replaces_a_part_nor_fills_a_gap() {
+        let key = SigningKey::from_seed([1; 32]);
+        let mut parts = parts(&[("genuine", "a", 10, 20, 2), ("forged", "a", 10, 30, 0)]);
+        parts[0] = key.sign(parts[0].clone());
+        let signer = WalSigner { chain: "a".to_owned(), key: key.public_key(), limit: None };
+        let assignment = WalAssignment { signers: vec![signer], ..assignment(10, 30) };
+
+        assert_eq!(expired(&parts, &assignment, SystemTime::UNIX_EPOCH + NOW), [""; 0]);
+        assert_eq!(lost_chains(&parts, &assignment), ["a"]);
     }
 
     #[test]

@@ -4,18 +4,21 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use shoal_proto::v1::{BackupJob, BackupSecrets, WalAssignment};
-use shoal_proto::volume::wal::{self, Part};
+use shoal_proto::volume::wal::{self, Part, SigningKey};
+use tokio::task::block_in_place;
 
 use super::expiry;
 use super::spool::Upload;
 use crate::backup::{self, Backup, BackupError, Source};
 use crate::node::Node;
+use crate::postgres::ChunkDigest;
 
 /// The last snapshot that was uploaded. restic skips the files that it has.
 pub(super) struct Parent {
     location: String,
     dir: PathBuf,
     snapshot: String,
+    chunks: ChunkDigest,
 }
 
 pub(super) struct Repository<'a> {
@@ -39,34 +42,46 @@ impl<'a> Repository<'a> {
         backup::location(&self.job)
     }
 
-    /// Saves a part, and returns the parent for the next upload.
+    /// Signs and saves a part, and returns the parent for the next upload.
     pub(super) async fn upload(
         &self,
         upload: &Upload,
         service: &str,
+        key: &SigningKey,
         parent: Option<Parent>,
     ) -> Result<Parent, BackupError> {
-        let part = Part {
-            id: String::new(),
+        // Without either option, restic would load every snapshot to find the parent.
+        let parent =
+            parent.filter(|parent| parent.location == self.location() && parent.dir == upload.dir);
+        let (option, mut chunks) = match parent {
+            Some(parent) => (format!("--parent={}", parent.snapshot), parent.chunks),
+            None => ("--force".to_owned(), ChunkDigest::default()),
+        };
+
+        let digest = block_in_place(|| chunks.extend(&upload.dir, &upload.next_chunk))
+            .map_err(BackupError::Signing)?;
+        let part = key.sign(Part {
             chain: upload.progress.chain.clone(),
             start: upload.start,
             end: upload.progress.cursor.end,
             until: upload.progress.until,
             service: service.to_owned(),
             revisions: self.job.revisions.clone(),
-        };
-        // Without either option, restic would load every snapshot to find the parent.
-        let parent =
-            parent.filter(|parent| parent.location == self.location() && parent.dir == upload.dir);
-        let option =
-            parent.map_or("--force".to_owned(), |parent| format!("--parent={}", parent.snapshot));
+            digest,
+            ..Part::default()
+        });
         let flags = &[option.as_str()];
         let source = Source { labels: part.labels(), flags, ..Source::new(&upload.dir) };
 
         let no_attempt = "";
         let backup = Backup::open(self.node, &self.job, &self.secrets, no_attempt)?;
         let snapshot = backup.save(source).await?.snapshot_id;
-        Ok(Parent { location: self.location().to_owned(), dir: upload.dir.clone(), snapshot })
+        Ok(Parent {
+            location: self.location().to_owned(),
+            dir: upload.dir.clone(),
+            snapshot,
+            chunks,
+        })
     }
 
     /// Returns the chains that have lost a part, and deletes the expired parts.

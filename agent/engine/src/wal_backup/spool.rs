@@ -42,6 +42,8 @@ pub(super) struct Upload {
     pub(super) dir: PathBuf,
     pub(super) start: u64,
     pub(super) progress: Progress,
+    /// The name of the first file that is not part of this upload. Earlier files no longer change.
+    pub(super) next_chunk: String,
 }
 
 struct Part {
@@ -50,6 +52,8 @@ struct Part {
     dir: PathBuf,
     start: u64,
     progress: Progress,
+    /// The name of a chunk that begins at the end of `progress`.
+    next_chunk: String,
     bytes: u64,
     opened_at: Instant,
     /// Whether the part gets no more log.
@@ -144,6 +148,7 @@ impl Spool {
             }
         }
         part.progress = progress.clone();
+        part.next_chunk = segments.chunk_name(progress.cursor.end);
         Ok(())
     }
 
@@ -160,6 +165,7 @@ impl Spool {
                 _scratch: scratch,
                 start,
                 progress: Progress { cursor, ..progress.clone() },
+                next_chunk: String::new(),
                 bytes: 0,
                 opened_at: Instant::now(),
                 is_complete: false,
@@ -189,8 +195,12 @@ impl Spool {
         let mut uploads = Vec::new();
         for part in self.parts.iter_mut().filter(|part| !part.is_saved()) {
             part.open_chunk = None;
-            let progress = part.progress.clone();
-            uploads.push(Upload { dir: part.dir.clone(), start: part.start, progress });
+            uploads.push(Upload {
+                dir: part.dir.clone(),
+                start: part.start,
+                progress: part.progress.clone(),
+                next_chunk: part.next_chunk.clone(),
+            });
         }
         uploads
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use super::follower::{Follower, Gap};
 use super::spool::{Spool, Upload};
 use crate::postgres::tests::{Recording, VERSIONS, files, flip_byte};
-use crate::postgres::{DataDir, Graft, PostgresError};
+use crate::postgres::{ChunkDigest, DataDir, Graft, PostgresError};
 
 fn follow(follower: &mut Follower, recording: &Recording, name: &str) {
     follower.follow(&DataDir::find(&recording.path(name)).unwrap(), SystemTime::now()).unwrap();
@@ -32,13 +32,17 @@ fn spool_all(recording: &Recording) -> Upload {
     uploads.remove(0)
 }
 
+fn digest(upload: &Upload) -> String {
+    ChunkDigest::default().extend(&upload.dir, &upload.next_chunk).unwrap()
+}
+
 fn graft(
     recording: &Recording,
     upload: &Upload,
     time: Option<SystemTime>,
 ) -> Result<(), PostgresError> {
     let graft = Graft::open(&recording.path("base"))?;
-    graft.add_chunks(&upload.dir)?;
+    graft.add_chunks(&upload.dir, &digest(upload))?;
     let cut = graft.cut(upload.progress.cursor.end, time)?;
 
     let has_restart = recording.read("base").len() > 1;
@@ -92,6 +96,31 @@ fn missing_or_changed_log_fails_the_cut() {
             assert!(matches!(result, Err(PostgresError::Damaged { .. })), "{index}: {result:?}");
         }
     }
+}
+
+#[test]
+fn only_the_files_of_the_digest_are_grafted() {
+    let recording = Recording::of(18);
+    let mut follower = follower_of(&recording);
+    let first = follower.spool.begin_uploads().remove(0);
+    follow(&mut follower, &recording, "final");
+    let second = follower.spool.begin_uploads().remove(0);
+
+    let mut running = ChunkDigest::default();
+    for upload in [&first, &second] {
+        assert_eq!(running.extend(&upload.dir, &upload.next_chunk).unwrap(), digest(upload));
+    }
+
+    let graft = Graft::open(&recording.path("base")).unwrap();
+    let (early, whole) = (digest(&first), digest(&second));
+    flip_byte(&files(&second.dir)[2], 100);
+    let changed = graft.add_chunks(&second.dir, &whole);
+    assert!(matches!(changed, Err(PostgresError::Changed)), "{changed:?}");
+
+    // A snapshot can have files that were spooled during its upload.
+    let before = recording.read("base");
+    graft.add_chunks(&first.dir, &early).unwrap();
+    assert_eq!(recording.read("base"), before);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::WalAssignment;
 use shoal_proto::volume::recovery_key::without_key_directory;
+use shoal_proto::volume::wal::SigningKey;
 use shoal_spawn::sync::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -101,7 +102,10 @@ impl Handle {
 
 impl Worker {
     async fn run(self: Arc<Self>, end: CancellationToken) {
-        let mut uploading = Uploading::new();
+        let Some(key) = SigningKey::generate() else {
+            return tracing::error!("cannot create the key that signs the log of a database");
+        };
+        let mut uploading = Uploading::new(key);
         tokio::select! {
             () = end.cancelled() => {}
             () = self.keep_reading() => {}

@@ -9,6 +9,7 @@ mod audit;
 mod compare;
 mod limits;
 mod save;
+mod signers;
 mod trust;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,8 @@ pub(crate) use audit::is_in_use;
 pub use audit::{Audit, audit, can_audit, is_keyed, pending_audits};
 pub use limits::MAX_RECORD_BYTES;
 pub use save::{Expiry, RecordError, record_state_snapshot, record_volume_snapshot};
+pub(super) use signers::Signers;
+pub use signers::wal_signers;
 pub use trust::{awaits_record, drop_late_backups_of_replaced_keys, mark_backups, mark_snapshots};
 
 use crate::clock_random::Context;

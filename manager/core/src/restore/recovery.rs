@@ -20,7 +20,7 @@ use shoal_proto::v1::{
 };
 
 pub use access::revoke_access;
-pub use log::{choose_log, replays_log};
+pub use log::{Listings, choose_log, replays_log};
 pub use plan::{RecoveryError, plan};
 pub use sources::{Sources, candidates};
 pub use steps::advance;

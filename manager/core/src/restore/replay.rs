@@ -2,8 +2,8 @@
 //! (docs/internals/continuous-backups.md#choosing-what-to-replay).
 //!
 //! The choice rests on the listings of the two repositories, so it also works for a removed stack or a
-//! lost cluster. The cluster's record only adds that an idle database has written nothing since, and
-//! reveals parts that have vanished from the end.
+//! lost cluster. The cluster's records add which keys are trusted and that an idle database has written
+//! nothing since, and reveal parts that have vanished from the end.
 
 #[cfg(test)]
 mod tests;
@@ -14,7 +14,7 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     BackupDump, BackupJob, RestoreInterval, ServiceSpec, VolumeSnapshot, VolumeState, WalChain,
-    WalReplay,
+    WalPart, WalReplay, WalSigner,
 };
 use shoal_proto::volume::wal::{self, Part, WINDOW};
 
@@ -92,20 +92,22 @@ impl Reach<'_> {
 
 impl Archive {
     /// Combines the listings of the volume `name` and of its log with its `record` in `store`, if any.
+    /// Ignores the parts that the `signers` do not vouch for.
     #[must_use]
     pub fn new(
         (name, record): (&str, Option<&Volume>),
         store: &Store,
         snapshots: Vec<VolumeSnapshot>,
-        log: &[VolumeSnapshot],
+        (log, signers): (&[VolumeSnapshot], &[WalSigner]),
     ) -> Self {
+        let listed: Vec<Part> = log.iter().filter_map(Part::from_snapshot).collect();
         let status = record.and_then(|volume| volume.backup.wal.clone()).unwrap_or_default();
         let window = record.and_then(|volume| Window::of(store, volume));
         let recorded = window.map(|window| window.intervals(time_of(status.reported_at)));
         Self {
             name: name.to_owned(),
             snapshots,
-            parts: log.iter().filter_map(Part::from_snapshot).collect(),
+            parts: wal::trusted_parts(&listed, signers),
             chains: status.chains,
             recorded: recorded.unwrap_or_default(),
             service: status.service,
@@ -278,8 +280,9 @@ impl Archive {
 }
 
 fn plan(parts: &[&Part]) -> WalReplay {
+    let reference = |part: &&Part| WalPart { id: part.id.clone(), digest: part.digest.clone() };
     WalReplay {
-        parts: parts.iter().map(|part| part.id.clone()).collect(),
+        parts: parts.iter().map(reference).collect(),
         end: parts.last().map_or(0, |part| part.end),
         ..WalReplay::default()
     }
@@ -296,7 +299,7 @@ impl Replay {
             let mut mounts = spec.task().container().mounts.iter();
             mounts.any(|mount| mount.source == source && !mount.read_only)
         });
-        // Any node that has had the volume can write the tag, so it only chooses among the writers.
+        // The volume's node writes the tag, so it only chooses among the writers.
         let chosen = writers.min_by_key(|spec| spec.name != self.service);
         let missing = || ReplayError::NoService(shoal_proto::volume::describe(source));
         chosen.map(|spec| spec.name.as_str()).ok_or_else(missing)

@@ -1,4 +1,4 @@
-//! A log that is incomplete, changed or insufficient never gives a successful restore.
+//! A log that is incomplete, changed, forged or insufficient never gives a successful restore.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,13 +73,26 @@ impl<'a> Part<'a> {
     /// Replaces the part's snapshots by one of the downloaded files, with the same tags.
     fn upload(&self) {
         let replaced = self.ids();
+        self.upload_with(tags(&self.snapshot).map(str::to_owned));
+        self.forget(&replaced);
+    }
+
+    /// Adds a snapshot of the downloaded files that claims to reach further than any other.
+    fn upload_forgery(&self) {
+        let extend = |tag: &str| match tag.starts_with("end=") {
+            true => format!("end={}", u64::MAX),
+            false => tag.to_owned(),
+        };
+        self.upload_with(tags(&self.snapshot).map(extend));
+    }
+
+    fn upload_with(&self, tags: impl Iterator<Item = String>) {
         let mut restic = self.repository.command("unshare");
         restic.args(["--mount", "sh", "-ec", UPLOAD]).arg(test_artifact("minio/bin/restic"));
         restic.current_dir(self.dir.path());
         restic.args(["--host", self.snapshot["hostname"].as_str().unwrap()]);
-        let done = Output::of(restic.args(tags(&self.snapshot).flat_map(|tag| ["--tag", tag])));
+        let done = Output::of(restic.args(tags.map(|tag| format!("--tag={tag}"))));
         assert_eq!(done.code, 0, "{done:#?}");
-        self.forget(&replaced);
     }
 }
 
@@ -141,6 +154,9 @@ fn damage_log(setup: Setup) {
 
     fs::write(&file, original).unwrap();
     part.upload();
+    // A restore that believed this snapshot would fail, because it lacks a file.
+    fs::remove_file(&file).unwrap();
+    part.upload_forgery();
     assert_clone_has(database, target, &format!("first {VICTIM} last"));
 
     part.forget(&part.ids());

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ReportWalRequest, WalAssignment, WalChain};
+use shoal_proto::volume::wal::SigningKey;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Worker, location};
@@ -23,13 +24,14 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) struct Uploading {
     /// The facts that the leader has yet to accept.
     report: ReportWalRequest,
+    key: SigningKey,
     parent: Option<Parent>,
     audit_at: Instant,
 }
 
 impl Uploading {
-    pub(super) fn new() -> Self {
-        Self { report: ReportWalRequest::default(), parent: None, audit_at: Instant::now() }
+    pub(super) fn new(key: SigningKey) -> Self {
+        Self { report: ReportWalRequest::default(), key, parent: None, audit_at: Instant::now() }
     }
 }
 
@@ -69,6 +71,7 @@ impl Worker {
         report.volume_id.clone_from(&assignment.volume_id);
         report.copy_id.clone_from(&assignment.copy_id);
         location(&assignment).clone_into(&mut report.location);
+        report.signer = uploading.key.public_key();
         report.service.clone_from(&reading.keep_size.service);
         report.warning.clone_from(&reading.keep_size.warning);
         report.problem = match (&uploaded, &reading.error) {
@@ -107,7 +110,8 @@ impl Worker {
 
         let repository = Repository::new(&self.node, assignment);
         for upload in uploads {
-            let uploaded = repository.upload(&upload, &service, uploading.parent.take()).await;
+            let parent = uploading.parent.take();
+            let uploaded = repository.upload(&upload, &service, &uploading.key, parent).await;
             // The cause may be that the repository was emptied.
             let parent = uploaded.inspect_err(|_| uploading.audit_at = Instant::now())?;
             uploading.parent = Some(parent);

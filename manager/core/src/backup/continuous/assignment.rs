@@ -33,6 +33,7 @@ fn assignment(store: &Store, volume: &Volume) -> Option<WalAssignment> {
     let mut job = BackupJob { policy: Some(policy), ..BackupJob::default() };
     history::stamp_owner(store, volume, &mut job);
     let oldest = Window::of(store, volume)?.oldest_bases(time_of(status.reported_at));
+    let record = store.snapshot_record(&status.location);
     Some(WalAssignment {
         volume_id: volume.id.to_string(),
         name: volume.name.clone(),
@@ -40,6 +41,7 @@ fn assignment(store: &Store, volume: &Volume) -> Option<WalAssignment> {
         job: Some(job),
         secrets: Some(backup_policy::secrets(store, &repository)),
         chains: status.chains.clone(),
+        signers: record.map(|record| record.state.wal_signers.clone()).unwrap_or_default(),
         needed: oldest.into_iter().filter_map(|(_, base)| base.wal_base.clone()).collect(),
     })
 }

@@ -6,9 +6,11 @@ use shoal_proto::NodeId;
 use shoal_proto::api::time::{abs_diff, timestamp};
 use shoal_proto::v1::{ReportWalRequest, WalChain, WalStatus};
 use shoal_proto::volume::recovery_key::without_key_directory;
+use shoal_proto::volume::wal::is_public_key;
 
 use super::control_loop::BASE_INTERVAL;
 use crate::backup::history::start_of;
+use crate::backup::record::Signers;
 use crate::clock_random::Context;
 use crate::store::text::{MAX_TEXT_LEN, truncate};
 use crate::store::{Changes, Store, Volume};
@@ -40,19 +42,21 @@ pub fn record_report(
     };
     let is_holder = volume.node == Some(node) && volume.copy_id == report.copy_id;
 
+    let mut signers = Signers::of(store, &location);
     for reported in report.chains.iter().take(MAX_CHAINS) {
+        if is_holder && is_valid_id(&reported.id) && is_public_key(&report.signer) {
+            add_chain(&mut status, &reported.id, volume);
+            signers.hand_over(&status.chains, &reported.id, node, &report.signer);
+        }
+
         let known = status.chains.iter_mut().find(|chain| chain.id == reported.id);
-        match known {
-            Some(chain) if is_holder || chain.node_id == node.to_string() => {
-                let is_replaced = chain.history != volume.history();
-                let end = if is_replaced { start_of(volume.history()) } else { context.now };
-                advance(chain, reported, node, end.min(context.now));
-            }
-            None if is_holder && is_valid_id(&reported.id) => {
-                let chain = begin_chain(&mut status, &reported.id, volume);
-                chain.into_iter().for_each(|chain| advance(chain, reported, node, context.now));
-            }
-            _ => {}
+        if let Some(chain) = known
+            && (is_holder || chain.node_id == node.to_string())
+            && signers.is_current(&chain.id, &report.signer)
+        {
+            let is_replaced = chain.history != volume.history();
+            let end = if is_replaced { start_of(volume.history()) } else { context.now };
+            advance(chain, reported, node, end.min(context.now));
         }
     }
     if is_holder {
@@ -60,6 +64,7 @@ pub fn record_report(
         drop_useless_chains(store, &mut status, context.now);
     }
 
+    signers.save(store, (volume.unique_name(), &status.chains), context, changes);
     if Some(&status) != volume.backup.wal.as_ref() {
         let mut updated = Volume::clone(volume);
         updated.backup.wal = Some(status);
@@ -72,18 +77,18 @@ fn is_valid_id(id: &str) -> bool {
     (1..=MAX_ID_LEN).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-fn begin_chain<'a>(
-    status: &'a mut WalStatus,
-    id: &str,
-    volume: &Volume,
-) -> Option<&'a mut WalChain> {
+/// Begins the chain `id`, unless it exists.
+fn add_chain(status: &mut WalStatus, id: &str, volume: &Volume) {
+    if status.chains.iter().any(|chain| chain.id == id) {
+        return;
+    }
+
     let history = volume.history().to_owned();
     // New data, as after a restore, gets its base at once.
     if status.chains.last().is_none_or(|last| last.history != history) {
         status.base_requested_at = None;
     }
     status.chains.push(WalChain { id: id.to_owned(), history, ..WalChain::default() });
-    status.chains.last_mut()
 }
 
 /// Moves the end of a chain, up to `limit`. Reports can arrive late, so it never moves back.

@@ -1,5 +1,7 @@
 //! Tests of the leader's side of a continuous backup, with the reports of a simulated node.
 
+mod forged_log;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use shoal_proto::v1::{
     ReportVolumeStepRequest, ReportWalRequest, RestoreWindow, RestoreWindowState as State,
     SavedSnapshot, StackSpec, StackVolume, VolumeSnapshot, VolumeState, WalChain, WalCursor,
 };
+use shoal_proto::volume::wal::SigningKey;
 
 use super::*;
 use crate::backup::{BackupScheduler, begin, record, run};
@@ -20,11 +23,17 @@ use crate::volume::wal::time_of;
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
+fn key(number: u8) -> SigningKey {
+    SigningKey::from_seed([number; 32])
+}
+
 /// A cluster whose first node has the volume `data`, and the snapshots in its repository.
 struct Site {
     cluster: Cluster,
     listed: Vec<VolumeSnapshot>,
     position: u64,
+    /// The key of the running backup.
+    key: SigningKey,
 }
 
 impl Site {
@@ -43,7 +52,7 @@ impl Site {
             volume.relocate(&node(1), volume.copy_id.clone(), VolumeState::Ready);
             changes.create(context, volume);
         });
-        let mut site = Self { cluster, listed: Vec::new(), position: 0 };
+        let mut site = Self { cluster, listed: Vec::new(), position: 0, key: key(1) };
         site.declare(|_| {});
         site
     }
@@ -100,6 +109,7 @@ impl Site {
             volume_id: volume.id.to_string(),
             copy_id: volume.copy_id,
             location: "/backups/data".to_owned(),
+            signer: self.key.public_key(),
             chains: vec![WalChain {
                 id: chain.to_owned(),
                 cursor: Some(WalCursor { end: self.position, ..WalCursor::default() }),

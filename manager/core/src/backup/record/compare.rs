@@ -8,7 +8,7 @@ use shoal_proto::v1::{RecordedSnapshot, RecordedSnapshotState as State, VolumeSn
 use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
 
 use super::trust::{applicable_record, is_future, predates, restored_ids, time_of};
-use super::{ID_DIGITS, Listing, limits, recorded_id, unique_name};
+use super::{ID_DIGITS, Listing, limits, recorded_id, unique_name, wal_signers};
 use crate::backup_policy;
 use crate::rules::lookup;
 use crate::store::text::truncate;
@@ -29,6 +29,7 @@ pub(super) fn compare(
         stored.map_or_else(|| SnapshotRecord::new(listing.location), |stored| (**stored).clone());
     record.state.snapshots = basis.map(|basis| basis.state.snapshots.clone()).unwrap_or_default();
     record.state.dropped_until = basis.and_then(|basis| basis.state.dropped_until);
+    record.state.wal_signers = wal_signers(store, listing.location, listing.snapshots);
 
     let mut comparison = Comparison { store, listing: *listing, listed, record, now };
     match basis {

@@ -13,6 +13,8 @@ use crate::store::{Changes, Object, SnapshotRecord, Store};
 pub(super) const MAX_SNAPSHOTS: usize = 1000;
 /// Approximate size of a full record in the Raft log.
 pub const MAX_RECORD_BYTES: usize = 80 * MAX_SNAPSHOTS;
+/// Maximum number of keys of a log in a record. Each takes 120 bytes, and a start of the agent adds one.
+pub(super) const MAX_SIGNERS: usize = 128;
 /// Maximum number of leftovers, and of unrecorded snapshots, that a record names.
 pub(super) const MAX_STRANGERS: usize = 16;
 /// Maximum number of locations that are recorded for one volume, or for the cluster state.

@@ -1,6 +1,7 @@
 //! Marks the snapshots of a listing that must not be chosen by default.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
@@ -30,7 +31,10 @@ pub(super) fn applicable_record<'a>(
     location: &str,
     listed: &BTreeSet<&str>,
 ) -> Option<&'a SnapshotRecord> {
-    if let Some(own) = store.snapshot_record(location) {
+    // The signers of a log are recorded before the first listing.
+    let is_listed =
+        |own: &&Arc<SnapshotRecord>| !own.state.outdated || !own.state.snapshots.is_empty();
+    if let Some(own) = store.snapshot_record(location).filter(is_listed) {
         return (!own.state.outdated).then_some(&**own);
     }
 

@@ -2,11 +2,13 @@
 
 use shoal_proto::v1::{
     ClusterRecovery, RecoveredVolume, RecoveredVolumeState as State, RecoveryMode, SnapshotChoice,
-    VolumeSnapshot,
+    VolumeSnapshot, WalSigner,
 };
 
+use super::trust::add_message;
 use super::volumes::{SnapshotConflict, record};
 use crate::backup::history::is_of_other_revision;
+use crate::backup::record::wal_signers;
 use crate::backup_policy;
 use crate::restore::replay::{Archive, ReplayError};
 use crate::store::Store;
@@ -28,8 +30,19 @@ pub fn replays_log(
         && choice != SnapshotChoice::Recorded
 }
 
-/// Adds the log that continues the entry's snapshot. `snapshots` and `log` are the listings of the
-/// volume's two repositories.
+/// The listings of a volume's two repositories.
+#[derive(Debug, Clone, Copy)]
+pub struct Listings<'a> {
+    /// The location of the volume's own repository.
+    pub location: &'a str,
+    /// The volume's snapshots with their marks, oldest first.
+    pub snapshots: &'a [VolumeSnapshot],
+    /// The snapshots of its log.
+    pub log: &'a [VolumeSnapshot],
+}
+
+/// Adds the log that continues the entry's snapshot. The restored state lacks the keys that the
+/// volume's nodes have used since its backup, so their log is added only if `choice` says so.
 ///
 /// # Errors
 ///
@@ -38,14 +51,30 @@ pub fn choose_log(
     store: &Store,
     recovery: &ClusterRecovery,
     entry: &mut RecoveredVolume,
-    (snapshots, log): (Vec<VolumeSnapshot>, &[VolumeSnapshot]),
+    Listings { location, snapshots, log }: Listings<'_>,
+    choice: SnapshotChoice,
 ) -> Result<Option<SnapshotConflict>, ReplayError> {
     let Some(volume) = record(store, entry) else { return Ok(None) };
-    let archive = Archive::new((&volume.name, Some(volume)), store, snapshots, log);
-    let latest = archive.snapshots().iter().find(|snapshot| snapshot.id == entry.snapshot_id);
-    let Some(chosen) = latest.map(|latest| archive.to_end(latest)).transpose()?.flatten() else {
+    let Some(latest) = snapshots.iter().find(|snapshot| snapshot.id == entry.snapshot_id) else {
         return Ok(None);
     };
+    let replay_with = |signers: &[WalSigner]| {
+        let named = (volume.name.as_str(), Some(&**volume));
+        Archive::new(named, store, snapshots.to_vec(), (log, signers)).to_end(latest)
+    };
+
+    let newest = replay_with(&[]);
+    let newest_end = newest.iter().flatten().next().map(|replay| replay.plan.end);
+    let chosen = match choice {
+        SnapshotChoice::Newest => newest?,
+        _ => replay_with(&wal_signers(store, location, snapshots))?,
+    };
+    let omits_log = chosen.as_ref().map(|replay| replay.plan.end) < newest_end;
+    if omits_log {
+        add_message(entry, "the end of its log needs \"--snapshots newest\"");
+    }
+    let omission = omits_log.then_some(SnapshotConflict::Unrecorded);
+    let Some(chosen) = chosen else { return Ok(omission) };
 
     let specs = store.services().map(|service| &*service.spec);
     entry.replay_service = chosen.service(specs, &volume.source)?.to_owned();
@@ -54,9 +83,10 @@ pub fn choose_log(
     entry.replay = Some(chosen.plan);
 
     if !is_of_other_revision(store, volume, &chosen.revisions) {
-        return Ok(None);
+        return Ok(omission);
     }
-    "its log has the changes of a later deploy; repeat that deploy".clone_into(&mut entry.message);
+    add_message(entry, "its log has the changes of a later deploy; repeat that deploy");
     // Nothing depends on the result of a drill.
-    Ok((recovery.mode() == RecoveryMode::Resume).then_some(SnapshotConflict::LaterDeploy))
+    let is_resume = recovery.mode() == RecoveryMode::Resume;
+    Ok(omission.or(is_resume.then_some(SnapshotConflict::LaterDeploy)))
 }

@@ -58,13 +58,18 @@ pub fn choose_trusted_snapshot(
         return recorded_conflict;
     }
 
-    let separator = if entry.message.is_empty() { "" } else { "; " };
-    entry.message = format!(
-        "{}{separator}the unrecorded snapshot {:.8} needs \"--snapshots newest\"",
-        entry.message, newest.snapshot_id
-    );
+    let id = &newest.snapshot_id;
+    add_message(entry, &format!("the unrecorded snapshot {id:.8} needs \"--snapshots newest\""));
     match choice {
         SnapshotChoice::Unspecified => Some(SnapshotConflict::Unrecorded),
         _ => recorded_conflict.or(conflict.filter(|found| *found == SnapshotConflict::NewerBackup)),
     }
+}
+
+/// Appends `text` to the message of `entry`.
+pub(super) fn add_message(entry: &mut RecoveredVolume, text: &str) {
+    if !entry.message.is_empty() {
+        entry.message.push_str("; ");
+    }
+    entry.message.push_str(text);
 }

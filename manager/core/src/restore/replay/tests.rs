@@ -27,8 +27,7 @@ fn part(chain: &str, start: u64, end: u64) -> Part {
         start,
         end,
         until: time_of(Some(at(end))),
-        service: String::new(),
-        revisions: String::new(),
+        ..Part::default()
     }
 }
 
@@ -67,7 +66,8 @@ fn archive() -> Archive {
 fn describe(chosen: Result<Option<Replay>, ReplayError>) -> String {
     match chosen {
         Ok(Some(Replay { base, plan, .. })) => {
-            format!("{} [{}] to {}", base.id, plan.parts.join(" "), plan.time.unwrap().seconds)
+            let ids = Vec::from_iter(plan.parts.iter().map(|part| part.id.as_str()));
+            format!("{} [{}] to {}", base.id, ids.join(" "), plan.time.unwrap().seconds)
         }
         Ok(None) => "no log".to_owned(),
         Err(error) => error.to_string().replace("1970-01-01T00:", ""),

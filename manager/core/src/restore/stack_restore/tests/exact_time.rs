@@ -54,16 +54,14 @@ fn point(site: &Site, time: Timestamp, purpose: Purpose) -> RestorePoint {
 
     let base = VolumeSnapshot { wal_base: WalBase::from_tag("a:0"), ..snapshot("base", time, -60) };
     let part = Part {
-        id: String::new(),
         chain: "a".to_owned(),
-        start: 0,
         end: 8,
         until: site.0.now,
         service: "another_stacks_service".to_owned(),
-        revisions: String::new(),
+        ..Part::default()
     };
     let log = [VolumeSnapshot { labels: part.labels(), ..snapshot("part", time, 0) }];
-    let archive = Archive::new(("app_data", None), store, vec![base], &log);
+    let archive = Archive::new(("app_data", None), store, vec![base], (&log, &[]));
     point.choose_log(index, archive, Some(time), site.0.now).unwrap();
     point.make_exact(store, Some(time), purpose);
     point

@@ -1,1 +1,0 @@
-import{p as o}from"/assets/chunk-HZIJKX2I.js";import"/assets/chunk-5NUHLS6F.js";import"/assets/chunk-DXAJLZNU.js";import"/assets/chunk-UYNOALTA.js";import"/assets/chunk-I5P2QMD2.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-HGBEBVQI.js";import"/assets/chunk-QJIGYF3M.js";import"/assets/chunk-PLOHJGVZ.js";import"/assets/chunk-SLTVI2LC.js";export{o as CommitDialog};

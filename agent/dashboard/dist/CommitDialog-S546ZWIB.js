@@ -1,0 +1,1 @@
+import{p as o}from"/assets/chunk-2I5RZHM7.js";import"/assets/chunk-33EY3AGE.js";import"/assets/chunk-O4YLOE6L.js";import"/assets/chunk-KQXUKIIX.js";import"/assets/chunk-IU4RQD5Y.js";import"/assets/chunk-ASOR4X64.js";import"/assets/chunk-5AFWQT5N.js";import"/assets/chunk-APITK5RF.js";import"/assets/chunk-PLOHJGVZ.js";import"/assets/chunk-FMO3XYYU.js";export{o as CommitDialog};
