@@ -92,7 +92,7 @@ pub(crate) fn volume_to_fill(
     let volume = match lookup::volume(store, name) {
         // The name is free for a local volume, which must not inherit the network volume's options.
         Ok(old) if old.only_remembers_images() && !old.is_path() => Volume {
-            meta: old.meta,
+            meta: old.meta.clone(),
             copy_id: old.copy_id.clone(),
             ..Volume::with_id(old.id, &old.name)
         },

@@ -6,6 +6,7 @@ use shoal_proto::volume::wal::Part;
 use super::*;
 use crate::restore::recovery::{Listings, SnapshotConflict, choose_log};
 use crate::restore::replay::Archive;
+use crate::store::Object;
 
 const LOCATION: &str = "/backups/data";
 
@@ -47,7 +48,7 @@ fn former_key_is_trusted_up_to_its_last_report_and_a_strange_key_not_at_all() {
     assert_eq!(replayed(&site, "/copy/data", &log), "first second to 32");
 
     site.cluster.commit(|store, _, changes| {
-        changes.delete(&Arc::clone(store.volume_by_name("data").unwrap()).into());
+        changes.delete(&Object::Volume(Arc::clone(store.volume_by_name("data").unwrap())));
     });
     assert_eq!(replayed(&site, LOCATION, &log), "first second to 32");
 }
@@ -88,7 +89,7 @@ fn log_stays_restorable_through_more_restarts_than_the_record_has_keys() {
 fn restored_cluster_asks_before_it_replays_the_log_of_a_later_key() {
     let mut site = Site::new();
     site.open_window("a");
-    let mut service = crate::testing::service(1, "app_db");
+    let mut service = crate::testing::service(1, "app_db", 1);
     let spec = Arc::make_mut(&mut service.spec);
     let container = spec.task.get_or_insert_default().container.get_or_insert_default();
     container
