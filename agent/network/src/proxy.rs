@@ -74,6 +74,10 @@ const GET_COUNTERS: u8 = b'C';
 /// How long to wait for the proxy to acknowledge a configuration. The supervisor restarts a hung
 /// proxy independently.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before a port whose socket has just been closed is bound again.
+const REBIND_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of such attempts, after which the port counts as used by another process.
+const MAX_REBINDS: u32 = 25;
 
 /// Options for starting the proxy.
 #[derive(Clone)]
@@ -223,10 +227,7 @@ impl Proxy {
         let mut outcome = self.open_ports();
         let has_closed = self.close_unused();
         if has_closed && !outcome.refusals.is_empty() {
-            // Specific and wildcard binds of one port conflict. Retry once the proxy has closed its
-            // copy of the old socket.
-            self.publish_config().received().await;
-            outcome = self.open_ports();
+            outcome = self.reopen_ports().await;
         }
 
         let attachments = desired.containers.iter().flat_map(|container| &container.attachments);
@@ -235,6 +236,29 @@ impl Proxy {
         self.has_remote_backends =
             self.backend_addresses.iter().any(|address| !local_addresses.contains(address));
         (outcome, self.publish_config())
+    }
+
+    /// Opens the ports again once the closed sockets are gone, because specific and wildcard binds of
+    /// one port conflict.
+    async fn reopen_ports(&mut self) -> PortOutcome {
+        let published = self.listeners.keys().copied();
+        let closed = Vec::from_iter(published.filter(|listen_addr| !self.sockets.has(listen_addr)));
+        self.publish_config().received().await;
+
+        // A child process that is just starting has a copy of each socket until its exec.
+        let mut outcome = self.open_ports();
+        for _ in 0..MAX_REBINDS {
+            let may_be_own_socket = outcome.refusals.iter().any(|refusal| {
+                matches!(refusal.cause, RefusalCause::Bind(_))
+                    && closed.iter().any(|listen_addr| listen_addr.overlaps(&refusal.port))
+            });
+            if !may_be_own_socket {
+                break;
+            }
+            tokio::time::sleep(REBIND_INTERVAL).await;
+            outcome = self.open_ports();
+        }
+        outcome
     }
 
     /// Returns the open ports that have no backends.
