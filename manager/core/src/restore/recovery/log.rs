@@ -65,10 +65,14 @@ pub fn choose_log(
 
     let newest = replay_with(&[]);
     let newest_end = newest.iter().flatten().next().map(|replay| replay.plan.end);
+    let has_gap = newest.is_err();
     let chosen = match choice {
         SnapshotChoice::Newest => newest?,
         _ => replay_with(&wal_signers(store, location, snapshots))?,
     };
+    if has_gap {
+        add_message(entry, "later log is left out, because it has a gap and an unknown signer");
+    }
     let omits_log = chosen.as_ref().map(|replay| replay.plan.end) < newest_end;
     if omits_log {
         add_message(entry, "the end of its log needs \"--snapshots newest\"");
