@@ -147,6 +147,12 @@ impl Volume {
             && self.backup.succeeded_at.is_none()
     }
 
+    /// Returns a record without data or users that takes the place of this one.
+    pub(crate) fn emptied(&self) -> Self {
+        let (meta, copy_id) = (self.meta.clone(), self.copy_id.clone());
+        Self { meta, copy_id, ..Self::with_id(self.id, &self.name) }
+    }
+
     /// Returns whether `snapshot` has the data of this record, not of another with the same name.
     #[must_use]
     pub fn is_source_of(&self, snapshot: &v1::VolumeSnapshot) -> bool {

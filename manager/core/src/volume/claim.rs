@@ -87,7 +87,7 @@ pub(crate) fn claim(
 
 /// Converts a record that existed only for backups. Its mount has become writable or local, so the
 /// data needs an identity from now on.
-fn from_backup_record(old: &Volume) -> Volume {
+pub(crate) fn from_backup_record(old: &Volume) -> Volume {
     let repository_name = old.storage.repository_name.clone();
     let storage = VolumeStorage { repository_name, ..VolumeStorage::default() };
     Volume { storage, node: None, state: VolumeState::New, per_node: true, ..old.clone() }

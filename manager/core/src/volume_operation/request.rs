@@ -91,11 +91,7 @@ pub(crate) fn volume_to_fill(
 ) -> Result<Volume, OperationError> {
     let volume = match lookup::volume(store, name) {
         // The name is free for a local volume, which must not inherit the network volume's options.
-        Ok(old) if old.only_remembers_images() && !old.is_path() => Volume {
-            meta: old.meta.clone(),
-            copy_id: old.copy_id.clone(),
-            ..Volume::with_id(old.id, &old.name)
-        },
+        Ok(old) if old.only_remembers_images() && !old.is_path() => old.emptied(),
         Ok(volume) => (**volume).clone(),
         Err(LookupError::Missing { .. }) if is_valid_name(name) => Volume::new(name, context),
         Err(LookupError::Missing { .. }) => return Err(OperationError::Name(name.to_owned())),

@@ -20,7 +20,7 @@ use crate::deploy::DeployError;
 use crate::rules::placement::PlacementRules;
 use crate::rules::version;
 use crate::store::{Changes, Node, Service, Store, Volume};
-use crate::volume::{describe, mounts, node_names};
+use crate::volume::{claim, describe, mounts, node_names};
 
 /// The first protocol version whose nodes look for host paths.
 const FIRST_PROTOCOL: u32 = 12;
@@ -131,7 +131,13 @@ impl Adoption<'_> {
 
         let node = self.choose(service, &locations, &eligible)?;
         for (path, mount) in found {
-            let mut record = Volume::new(&path, context);
+            // The path may have been shared storage until now.
+            let mut record = match store.volume_on(&path, node.id) {
+                Some(old) if old.storage.backup_only => {
+                    Volume { per_node: false, ..claim::from_backup_record(old) }
+                }
+                _ => Volume::new(&path, context),
+            };
             record.source.clone_from(&mount.source);
             record.relocate(node, record.next_copy_id(node, context), VolumeState::Adopting);
             record.add_user(&service.spec.name, None, &mount.target);

@@ -112,7 +112,9 @@ pub(super) fn free_name(
     changes: &mut Changes,
 ) -> Result<(), CloneError> {
     let is_used = |old: &Arc<Volume>| {
-        let has_data = !old.is_unwritten() && old.state != VolumeState::Removed;
+        let has_data = !old.is_unwritten()
+            && old.state != VolumeState::Removed
+            && !old.only_remembers_images();
         has_data || old.running_operation().is_some()
     };
     if store.copies(name).any(|(_, copy)| !copy.stale) || store.volumes_named(name).any(is_used) {

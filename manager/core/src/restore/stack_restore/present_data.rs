@@ -118,7 +118,8 @@ fn gone<'a>(store: &Store, point: &'a RestorePoint) -> Vec<&'a Volume> {
 fn exists(store: &Store, saved: &Volume) -> bool {
     let has_node = |volume: &Volume| volume.node.and_then(|id| store.node(id)).is_some();
     let of_slot = super::records::current(store, saved).filter(|_| saved.is_anonymous());
-    let records: Vec<_> = store.volumes_named(&saved.name).chain(of_slot).collect();
+    let mut records: Vec<_> = store.volumes_named(&saved.name).chain(of_slot).collect();
+    records.retain(|record| !record.only_remembers_images());
     if !records.is_empty() {
         return records.iter().any(|record| {
             matches!(record.state, VolumeState::Ready | VolumeState::Adopting) && has_node(record)

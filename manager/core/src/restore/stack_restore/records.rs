@@ -40,15 +40,16 @@ pub(super) fn current<'a>(store: &'a Store, saved: &Volume) -> Option<&'a Arc<Vo
 /// Returns the current or a new record for `saved`, with the users of the backup.
 pub(super) fn current_or_new(store: &Store, saved: &Volume, context: &mut Context<'_>) -> Volume {
     let mut volume = match current(store, saved) {
-        Some(current) => Volume::clone(current),
-        None => Volume {
+        Some(current) if !current.only_remembers_images() => Volume::clone(current),
+        // The name may have been a network volume's since, whose export must not get the data.
+        unused => Volume {
             source: saved.source.clone(),
             slot: saved.slot,
             per_node: saved.per_node,
             replicas: saved.replicas,
             storage: saved.storage.clone(),
             anonymous_mounts: saved.anonymous_mounts.clone(),
-            ..Volume::new(&saved.name, context)
+            ..unused.map_or_else(|| Volume::new(&saved.name, context), |old| old.emptied())
         },
     };
     adopt_users(&mut volume, &saved.users);

@@ -761,3 +761,17 @@ fn consent_to_a_public_route_is_stored_and_survives_an_older_manager() {
         assert_eq!(web.spec.routes[0].allow.is_empty(), is_public, "{case}");
     }
 }
+
+#[test]
+fn restore_ignores_a_network_volume_that_has_had_the_name_since() {
+    let (mut site, point) = Site::new();
+    site.remove();
+    let mut leftover = site.volume("app_files").emptied();
+    leftover.state = shoal_proto::v1::VolumeState::Ready;
+    (leftover.storage.backup_only, leftover.storage.shared) = (true, true);
+    leftover.storage.options.insert("device".to_owned(), "files:/share".to_owned());
+    site.0.put(leftover);
+
+    site.start(&point).unwrap();
+    assert_eq!(site.volume("app_files").storage, Default::default());
+}

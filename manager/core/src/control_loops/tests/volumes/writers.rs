@@ -370,3 +370,33 @@ fn new_host_path_is_used_on_the_node_that_has_its_data() {
         }
     }
 }
+
+#[test]
+fn path_that_is_no_longer_shared_is_adopted_where_its_data_is() {
+    for holder in [1, 2] {
+        let mut leader = Leader::new(2);
+        let mut spec = project(&[("db", 1, "/srv/db")]);
+        set_image(&mut spec, "db", &format!("db:1@sha256:{}", "a".repeat(64)));
+        mount_of(&mut spec, "db").shared_storage = true;
+        leader.submit(&spec).unwrap();
+        assert!(leader.cluster.store.volumes().any(|record| record.storage.shared));
+
+        mount_of(&mut spec, "db").shared_storage = false;
+        let requested = Vec::from_iter(spec.services.iter().flat_map(|declared| &declared.spec));
+        let answers = [1, 2].map(|number| {
+            let found = (number == holder).then(|| ("/srv/db".to_owned(), "a".to_owned()));
+            (NodeId::from_bits(number), BTreeMap::from_iter(found))
+        });
+        let survey = PathSurvey {
+            paths: new_host_paths(&leader.cluster.store, &requested),
+            answers: answers.into(),
+            deploying_node: None,
+        };
+        let deployed = leader.request(|store, context, changes| {
+            deploy_stack(store, spec.clone(), true, context, changes)?;
+            adopt_existing_paths(store, &survey, context, changes)
+        });
+        deployed.unwrap();
+        assert_eq!(leader.hosts_of(["t_db.1"]), [holder]);
+    }
+}
