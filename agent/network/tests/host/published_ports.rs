@@ -217,10 +217,9 @@ pub(crate) fn rebound_port_is_reachable_immediately() {
                     );
                 }
                 engine.apply(&desired(Vec::new())).await.unwrap();
-                assert!(
-                    TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).is_ok(),
-                    "the port was not released"
-                );
+                // A firewall command that is just starting has a copy of the socket until its exec.
+                let bind = || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).map(drop);
+                until("the port is released", bind, Result::is_ok).await.unwrap();
                 engine.release_ports("task").await;
             }
             // A standalone container claims the port on one address and then exits.
