@@ -2,6 +2,7 @@
 
 mod exclusive;
 mod existing_paths;
+mod hidden_data;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub struct WriterOptions {
 /// # Errors
 ///
 /// Returns an error if it is not clear whether replicas share a volume, or if a service would leave
-/// the data in a project path behind, write to another stack's volume or undo a clone's overrides.
+/// the data in a project path behind, hide a local volume, write to another stack's volume or undo a
+/// clone's overrides.
 pub fn check_writers(
     store: &Store,
     options: WriterOptions,
@@ -69,6 +71,7 @@ pub(crate) fn check_writers_with_remedies(
         if pending_stack.as_ref().is_none_or(|stack| stack.is_implicit()) {
             check.warnings.extend(check_single_service(store, &service, pending_stack.as_ref())?);
         }
+        hidden_data::check(store, &service)?;
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
             check.check_local_mount(&service, mount, context)?;
         }

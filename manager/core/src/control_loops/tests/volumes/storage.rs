@@ -119,15 +119,24 @@ fn pinned_database(on_network: bool) -> StackSpec {
 }
 
 #[test]
-fn local_data_stays_tracked_while_its_name_is_used_for_a_network_volume() {
-    let mut leader = Leader::new(2);
-    leader.submit(&pinned_database(false)).unwrap();
-    let local = leader.volume_record("data");
-    leader.submit(&pinned_database(true)).unwrap();
+fn network_volume_takes_the_name_of_a_local_volume_only_if_that_is_empty() {
+    for mut leader in [Leader::new(2), Leader::with_backup_policy()] {
+        leader.submit(&pinned_database(false)).unwrap();
+        let local = leader.volume_record("data");
+        let error = leader.submit(&pinned_database(true)).unwrap_err();
+        assert!(matches!(error, DeployError::HiddenData { .. }), "{error}");
+        assert_eq!(leader.volume_record("data"), local);
 
-    let record = leader.volume_record("data");
-    assert!(!record.storage.backup_only);
-    assert_eq!((record.node, record.copy_id), (local.node, local.copy_id));
+        let node = local.node.unwrap().bits();
+        leader.report_copy(node, "data", |copy| copy.empty = true);
+        let mut spec = pinned_database(true);
+        leader.submit(&spec).unwrap();
+
+        // A service that already has the network volume can still be updated.
+        leader.report_copy(node, "data", |copy| copy.empty = false);
+        set_image(&mut spec, "db", &format!("db:1@sha256:{}", "b".repeat(64)));
+        leader.submit(&spec).unwrap();
+    }
 }
 
 #[test]
