@@ -13,10 +13,15 @@
 //! URL of the node's API port.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 use std::{env, fs};
 
 use shoal_proto::PROTOCOL_VERSION;
-use shoal_tests::{Agent, Output, binary, until};
+use shoal_tests::{Agent, Output, binary, until_within};
+
+/// How long a command is repeated. The longest wait is for a backup of the whole cluster, which
+/// derives a key in each of its many calls of restic.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A command with its expected output.
 struct Step<'a> {
@@ -78,7 +83,12 @@ pub(super) fn run(agent: &Agent, name: &str, version: u32) {
     for step in parse(&transcript).iter().filter(|step| step.versions.contains(&version)) {
         let what = format!("fixture {version}: `{}` prints {:?}", step.command, step.expected);
         if step.is_repeated {
-            until(&what, || execute(agent, step.command), |output| step.is_satisfied_by(output));
+            until_within(
+                REPEAT_TIMEOUT,
+                &what,
+                || execute(agent, step.command),
+                |output| step.is_satisfied_by(output),
+            );
         } else {
             let output = execute(agent, step.command);
             assert!(step.is_satisfied_by(&output), "expected that {what}:\n{}", output.stdout);

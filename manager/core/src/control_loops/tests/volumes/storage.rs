@@ -129,11 +129,13 @@ fn network_volume_takes_the_name_of_a_local_volume_only_if_that_is_empty() {
 
         let node = local.node.unwrap().bits();
         leader.report_copy(node, "data", |copy| copy.empty = true);
+        leader.settle();
         let mut spec = pinned_database(true);
         leader.submit(&spec).unwrap();
 
         // A service that already has the network volume can still be updated.
         leader.report_copy(node, "data", |copy| copy.empty = false);
+        leader.settle();
         set_image(&mut spec, "db", &format!("db:1@sha256:{}", "b".repeat(64)));
         leader.submit(&spec).unwrap();
     }
