@@ -187,7 +187,7 @@ pub(crate) fn recovery(
 }
 
 /// Returns whether a task has succeeded and was meant to exit, so that a start does not repeat it.
-pub(super) fn is_finished_work(store: &Store, service: &Service, task: &Task) -> bool {
+pub(crate) fn is_finished_work(store: &Store, service: &Service, task: &Task) -> bool {
     is_done(task) && (service.is_job() || !is_long_running(store, service, task))
 }
 

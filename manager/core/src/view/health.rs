@@ -15,6 +15,7 @@ use shoal_proto::v1::{
 };
 
 use crate::ingress::health::Reports;
+use crate::orchestrator::diagnosis::is_finished_work;
 use crate::orchestrator::{counts, finished_work, manual_stop};
 use crate::rules::{cutover, oom_kills};
 use crate::store::{Alert, Service, Stack, Store, Task};
@@ -193,7 +194,7 @@ impl Judge<'_> {
             return false;
         }
 
-        let works = |task: &Task| task.is_healthy() || task.state() == TaskState::Complete;
+        let works = |task: &Task| task.is_healthy() || is_finished_work(store, service, task);
         let is_up = counts.running >= counts.desired && self.tasks().all(works);
         match condition {
             AlertCondition::ServiceUnhealthy | AlertCondition::ServiceUnschedulable => is_up,

@@ -1,7 +1,10 @@
 //! The alert of a service resolves after a healthy minute.
 
+use shoal_proto::v1;
+
 use super::outages::{unplaced, web};
 use super::*;
+use crate::testing::task_spec_of;
 
 fn unhealthy(task: &mut Task) {
     task.status.set_health(Health::Unhealthy);
@@ -78,6 +81,18 @@ fn crash_loop_is_not_recovering_just_because_its_next_task_runs() {
     assert_eq!(fixture.after(59), ["crash_loop"]);
     assert_eq!(fixture.label(), "crash loop");
     assert_eq!(fixture.after(1), NONE);
+}
+
+#[test]
+fn server_that_exits_with_code_0_is_not_recovering() {
+    let (mut fixture, mut server) = (Fixture::upgraded(), web());
+    task_spec_of(&mut server)
+        .restart
+        .get_or_insert_default()
+        .set_condition(v1::RestartCondition::None);
+    fixture.set_task(1, &server, TaskState::Complete, |task| task.status.run_seconds = 600);
+    assert_eq!(fixture.during(100), ["service_unhealthy"]);
+    assert_eq!(fixture.label(), "unhealthy");
 }
 
 #[test]
