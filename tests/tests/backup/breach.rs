@@ -153,6 +153,8 @@ impl Minio {
 
         // MinIO itself accepts each of these requests.
         self.must(user, "echo junk >config; tar -cf junk.tar config");
+        let all_versions = || self.must("admin", "mc ls --recursive --versions s3/backups");
+        let before = all_versions();
         for (options, target) in [
             ("-d junk", format!("config?Versionid=&versionId={version}")),
             ("-d junk -H 'X-Minio-Source-Mtime: 2020-01-01T00:00:00Z'", "config".to_owned()),
@@ -164,7 +166,10 @@ impl Minio {
                  '{}/backups/_cluster/{target}'",
                 self.proxy_url()
             );
-            assert!(self.must(user, &request).starts_with('4'), "{request}");
+            // MinIO may refuse a request and reset the connection while nginx still sends the body.
+            let status = self.must(user, &request);
+            assert!(status.starts_with('4') || status == "502", "{request}: {status}");
+            assert_eq!(all_versions(), before, "{request}");
         }
 
         for script in [

@@ -40,7 +40,7 @@ fn missing_features_show_in_the_status_and_warn_the_deploy() {
     host.sh("mv /usr/bin/restic /srv; mount --bind /dev/null /sys/fs/cgroup/cgroup.controllers");
     let checked = host.ctl(&["node", "check"]).stdout;
     assert!(
-        checked.contains("apt install restic") && checked.contains("cgroup_enable=memory"),
+        checked.contains("install the package restic") && checked.contains("cgroup_enable=memory"),
         "{checked}"
     );
     let status = || host.ctl(&["status"]).stdout;
