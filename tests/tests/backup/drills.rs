@@ -122,7 +122,7 @@ fn restored_file_neither_replaces_snapshots_nor_sends_alerts() {
     deploy(&original, &dir, "keep: {daily: 7}, schedule: '* * * * *'");
     let file = format!("{dir}/cluster.backup");
     let key = original.back_up_cluster(&file);
-    deploy(&original, &dir, "keep: {daily: 7}");
+    deploy(&original, &dir, "keep: {daily: 7}, schedule: '@yearly'");
 
     let mut spare = Agent::on(
         shoal_tests::Host::new(),
