@@ -94,6 +94,7 @@ fn node_add_chooses_and_verifies_the_package() {
     manager.sh("busybox httpd -p 127.0.0.1:8000 -h /srv");
     manager.sh("get-shoal.sh --allow-http http://127.0.0.1:8000/release");
     manager.start_agent();
+    manager.set_test_encryption();
     let add = |host: &System, location| {
         host.sh("systemctl start ssh");
         manager.ctl(&[

@@ -17,6 +17,9 @@ export function viewText(page: Page): Promise<string[]> {
       if (!(node instanceof Element)) return [node.textContent?.trim() ?? ""];
       if (node.matches(ignored)) return [];
       if (node.matches(".skeleton")) return ["(loading)"];
+      // Logs arrive over a WebSocket, which is not among the page's requests.
+      const awaitsLogs = node.matches(".log-excerpt") && node.textContent?.startsWith("Loading");
+      if (awaitsLogs) return ["(loading)"];
       if (node instanceof HTMLTimeElement) return [node.dateTime];
       const tone = node.getAttribute("data-tone");
       return [tone ? `(${tone})` : "", ...[...node.childNodes].flatMap(texts)];
