@@ -28,6 +28,9 @@ use crate::proxy::{RouteStats, Unhealthy};
 
 /// How long a caller waits for the proxy. A hung proxy is replaced independently.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the requests in progress once the last route is gone. One of them may have removed it.
+/// It is below [`ACK_TIMEOUT`], because the proxy must be gone before its firewall rules.
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Interval at which failures are retried and the size of the access log is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -186,8 +189,8 @@ impl Supervisor {
         let Some(config) = self.config.take() else { return };
         let mut errors = Vec::new();
         if !config.has_routes() {
-            self.process.kill_all().await;
             self.listeners = Listeners::default();
+            self.process.stop_all(STOP_GRACE_PERIOD).await;
             self.sent = SentState::default();
         } else if let Err(error) = self.send(&config, &mut errors).await {
             errors.push(format!("cannot start or configure the proxy: {error}"));

@@ -101,6 +101,13 @@ pub(super) fn add(dir: &Path, process: &Process) -> io::Result<()> {
     atomic::replace_unsynced(&dir.join(FILE), text)
 }
 
+/// Waits until none of the recorded processes runs.
+pub(super) async fn all_exited(dir: &Path) {
+    while !list(dir).is_empty() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Kills all processes that are recorded in the runtime directory `dir`.
 pub async fn kill_all(dir: &Path) {
     for process in list(dir) {

@@ -90,6 +90,16 @@ impl Supervisor {
         self.drain_outdated().await;
     }
 
+    /// Drains all proxies, and kills those that still run after `grace_period`.
+    pub async fn stop_all(&mut self, grace_period: Duration) {
+        let drained = async {
+            self.drain_all().await;
+            pid_file::all_exited(&self.dir).await;
+        };
+        let _ = tokio::time::timeout(grace_period, drained).await;
+        self.kill_all().await;
+    }
+
     /// Kills all proxies, including those that are draining.
     pub async fn kill_all(&mut self) {
         (self.current, self.outdated) = (None, None);
