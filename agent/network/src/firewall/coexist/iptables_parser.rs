@@ -1,6 +1,6 @@
 //! Parses one table from the output of `iptables-save`.
 
-use super::ruleset::{Condition, Field, Rule, Ruleset, Verdict};
+use super::ruleset::{Condition, ENGINE_PREFIX, Field, Rule, Ruleset, Verdict};
 
 /// Match modules that have no effect other than that of their options.
 const KNOWN_MODULES: [&str; 10] = [
@@ -21,7 +21,10 @@ pub(super) fn parse(listing: &str) -> Ruleset {
     for line in listing.lines() {
         match &words(line)[..] {
             ["-A", chain, words @ ..] => {
-                ruleset.0.entry((*chain).to_owned()).or_default().rules.extend(rule(words));
+                // What the engine refuses, such as a port without tasks, is not the operator's rule.
+                let is_engines = chain.starts_with(ENGINE_PREFIX);
+                let rule = rule(words).filter(|rule| !is_engines || rule.verdict != Verdict::Drop);
+                ruleset.0.entry((*chain).to_owned()).or_default().rules.extend(rule);
             }
             [chain, policy, ..] if chain.starts_with(':') => {
                 let chain = ruleset.0.entry(chain[1..].to_owned()).or_default();

@@ -82,12 +82,14 @@ fn closed_published_port_is_reported_with_a_fix_that_opens_it() {
     let kept = Traffic { kept_ports: vec![port], ..new.clone() };
     let (deny, allow) =
         ("-p tcp --dport 5432 -j DROP", "-s 10.0.0.7 -p tcp --dport 5432 -j ACCEPT");
+    let idle = "-j SHOAL-INPUT\n-A user -j ACCEPT\n-A SHOAL-INPUT -p tcp --dport 5432 -j REJECT";
     for (traffic, rule, expected) in [
         (&new, "", Some("to open it, run `ufw allow 5432/tcp`")),
         (&new, "-s 192.0.2.2 -j ACCEPT", Some("to open it, run `ufw allow 5432/tcp`")),
         (&new, "-m set --match-set nodes src -j ACCEPT", Some("to open it, run")),
         (&new, deny, Some("to open it, delete the rule that denies it, and run")),
         (&new, allow, None),
+        (&new, idle, None),
         (&kept, "", Some("to keep it open, run `ufw allow 5432/tcp`")),
         (&kept, allow, Some("to keep it open")),
         (&kept, deny, Some("to open it, delete the rule")),
