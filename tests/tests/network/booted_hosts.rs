@@ -54,8 +54,8 @@ fn fixes(manager: &System, host: &System) -> Vec<String> {
     let node = manager.must(&["node", "inspect", "--format", "api", host.name()]);
     let is_fix = |text: &&str| text.starts_with("ufw ") || text.starts_with("firewall-cmd ");
     // The node also reports templates, for the ports that are not published yet.
-    let commands = node.split('`').filter(is_fix).filter(|text| !text.contains("{FIRST"));
-    commands.map(str::to_owned).collect()
+    let fields = node.lines().filter(|line| !line.contains("{FIRST"));
+    fields.flat_map(|line| line.split('`')).filter(is_fix).map(str::to_owned).collect()
 }
 
 fn apply_fixes(manager: &System, host: &System, count: usize) {
