@@ -112,7 +112,6 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::PathUnchecked { .. }
         | DeployError::OrphanedWriter { .. }
         | DeployError::DataOnOtherNode { .. }
-        | DeployError::HiddenData { .. }
         | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),
         DeployError::RotatedSecrets { names } => secret_conflict(message, &names),
         DeployError::RevertedSecrets { names, revision } => {

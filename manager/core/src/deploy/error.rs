@@ -177,17 +177,6 @@ pub enum DeployError {
         /// The node that has the data.
         node: String,
     },
-    /// A network volume has the name of a local volume with data.
-    #[error(
-        "volume {volume} contains local data on node {node}, which a network volume would hide; use \
-         another volume name, or delete the volume and its data with \"ctl volume rm {volume}\""
-    )]
-    HiddenData {
-        /// The volume.
-        volume: String,
-        /// The node that has the data.
-        node: String,
-    },
     /// A volume's backup policy is invalid.
     #[error("volume {name}: {error}")]
     Backup {

@@ -1,8 +1,10 @@
 //! Refuses a network volume that would take the name of a local volume with data.
 //!
-//! The node with the data refuses such a mount itself, but the task may start on any other node.
+//! The node with the data refuses such a mount itself, but the task may start on any other node. A
+//! stack's earlier revision does not tell of the data if the stack was removed, so this reads records.
 
-use shoal_proto::v1::{Mount, MountType, VolumeState};
+use shoal_proto::spec::volume::{self, Kind, Source};
+use shoal_proto::v1::{Mount, VolumeState};
 
 use crate::deploy::DeployError;
 use crate::store::{Service, Store, Volume};
@@ -11,24 +13,29 @@ use crate::volume::mounts;
 /// Checks the network volumes that `service` did not mount before.
 pub(super) fn check(store: &Store, service: &Service) -> Result<(), DeployError> {
     let before = || store.service(service.id).into_iter().flat_map(|old| mounts::of_service(old));
-    for mount in mounts::of_service(service).filter(|mount| is_network_volume(mount)) {
-        if before().any(|old| old.source == mount.source && is_network_volume(old)) {
+    for mount in mounts::of_service(service) {
+        let Some(source) = network_source(mount) else { continue };
+        if before().any(|old| old.source == mount.source && network_source(old).is_some()) {
             continue;
         }
-        if let Some(local) = store.volumes_named(&mount.source).find(|own| has_local_data(own)) {
-            let (volume, node) = (local.name.clone(), local.node_name.clone());
-            return Err(DeployError::HiddenData { volume, node });
+
+        let mut records = store.volumes_named(&mount.source);
+        if let Some(local) = records.find(|record| has_local_data(store, record)) {
+            let (name, node) = (local.name.clone(), local.node_name.clone());
+            return Err(DeployError::HiddenFiles { name, node, mount: source.to_string() });
         }
     }
     Ok(())
 }
 
-fn is_network_volume(mount: &Mount) -> bool {
-    mount.r#type() == MountType::Volume
-        && mount.is_on_shared_storage()
-        && mount.volume.as_ref().is_some_and(|declared| !declared.options.is_empty())
+fn network_source(mount: &Mount) -> Option<Source> {
+    let source = volume::source(&mount.volume.as_ref()?.options).ok()?;
+    (source.kind != Kind::Dir && mount.is_on_shared_storage()).then_some(source)
 }
 
-fn has_local_data(volume: &Volume) -> bool {
-    volume.holds_data() && volume.state != VolumeState::Removed && !volume.may_be_shared()
+fn has_local_data(store: &Store, volume: &Volume) -> bool {
+    // A volume that was empty keeps its record when its node gives it driver options.
+    let copy = volume.node.and_then(|node| store.node(node)?.copy(&volume.name));
+    let is_external = volume.may_be_shared() || copy.is_some_and(|copy| copy.external_storage);
+    volume.holds_data() && volume.state != VolumeState::Removed && !is_external
 }

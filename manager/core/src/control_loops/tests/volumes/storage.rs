@@ -119,12 +119,12 @@ fn pinned_database(on_network: bool) -> StackSpec {
 }
 
 #[test]
-fn network_volume_takes_the_name_of_a_local_volume_only_if_that_is_empty() {
+fn network_volume_does_not_take_the_name_of_a_record_with_local_data() {
     for mut leader in [Leader::new(2), Leader::with_backup_policy()] {
         leader.submit(&pinned_database(false)).unwrap();
         let local = leader.volume_record("data");
         let error = leader.submit(&pinned_database(true)).unwrap_err();
-        assert!(matches!(error, DeployError::HiddenData { .. }), "{error}");
+        assert!(matches!(error, DeployError::HiddenFiles { .. }), "{error}");
         assert_eq!(leader.volume_record("data"), local);
 
         let node = local.node.unwrap().bits();
@@ -137,6 +137,11 @@ fn network_volume_takes_the_name_of_a_local_volume_only_if_that_is_empty() {
         leader.report_copy(node, "data", |copy| copy.empty = false);
         leader.settle();
         set_image(&mut spec, "db", &format!("db:1@sha256:{}", "b".repeat(64)));
+        leader.submit(&spec).unwrap();
+
+        // Once the node has mounted the network volume, what is written there is not local data.
+        leader.report_copy(node, "data", |copy| copy.external_storage = true);
+        leader.submit(&project(&[("other", 1, "files")])).unwrap();
         leader.submit(&spec).unwrap();
     }
 }
