@@ -19,8 +19,9 @@ use crate::mock_registry::Server;
 use crate::real_registry::{Registry, skip_without_registry};
 use crate::{amd64, reference, skip_without_root};
 
-/// Environment variables for the child process: its working directory, the registry to pull from,
-/// and an optional registry to push to.
+/// Environment variables for the child process: its round, its working directory, the registry to
+/// pull from, and an optional registry to push to.
+const ROUND: &str = "SHOAL_TEST_ROUND";
 const DIR: &str = "SHOAL_TEST_KILLED";
 const REGISTRY: &str = "SHOAL_TEST_REGISTRY";
 const PUSHED: &str = "SHOAL_TEST_PUSHED";
@@ -43,7 +44,8 @@ async fn store_is_consistent_after_kill() {
     for round in 0..kills {
         let test = "crash_recovery::store_is_consistent_after_kill";
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args([test, "--exact"])
+            .args([test, "--exact", "--nocapture"])
+            .env(ROUND, round.to_string())
             .env(DIR, dir.path())
             .env(REGISTRY, server.name("app"))
             .envs(pushed.as_ref().map(|registry| (PUSHED, registry.name("own"))))
@@ -103,7 +105,8 @@ async fn run_workload(dir: &Path, registry: &str) {
     let store = ImageStore::open(&dir.join("store"), RegistryConfig::default()).await.unwrap();
     let done = File::options().create(true).append(true).open(dir.join("done")).unwrap();
     let record = |line: String| (&done).write_all(format!("{line}.\n").as_bytes()).unwrap();
-    let start = std::process::id();
+    // A killed process leaves its snapshot, and a later process may get the same PID.
+    let start = std::env::var(ROUND).unwrap();
     let pulls = async {
         for iteration in 0.. {
             let name = format!("{registry}:{}", iteration % 4);
