@@ -58,6 +58,11 @@ scripts/licenses.py "$host-gnu" agent ctl >"$OUT/THIRD-PARTY-LICENSES.txt"
 cp packaging/get-shoal.sh "$OUT"
 # The release notes are the changelog's section for this version.
 awk -v version="$VERSION" '/^## / { is_selected = $2 == version } is_selected' CHANGELOG.md >"$OUT/RELEASE-NOTES.md"
+# A forge's release page does not resolve links to the repository's files.
+if [[ ${SHOAL_RELEASE_URL:-} = */releases/download/* ]]; then
+    files=${SHOAL_RELEASE_URL%/releases/download/*}/blob/v$VERSION
+    sed -i -E "s|\]\(([^):]+)\)|]($files/\1)|g" "$OUT/RELEASE-NOTES.md"
+fi
 
 say "the release is in $OUT"
 cd "$OUT"
