@@ -59,7 +59,7 @@ pub use routes::RouteProblem;
 pub use run_state::{RunStateError, keep_stopped, set_run_state, stopped_warning};
 pub use service::{
     ServiceRollbackOptions, create_service, kept_access_rules, remove_service, roll_back_service,
-    scale_service, update_service,
+    rollback_scale_note, scale_service, update_service,
 };
 pub use size::check_sizes;
 pub(crate) use stack::is_from_same_source;

@@ -137,7 +137,8 @@ impl Api {
             .with_intent(intent)
             .change_with_warnings(None, |store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
-                let mut notes = Vec::new();
+                let mut notes =
+                    Vec::from_iter(deploy::rollback_scale_note(store, service, revision));
                 if !drop_access_rules {
                     notes.extend(deploy::kept_access_rules(store, service, revision));
                 }

@@ -17,11 +17,10 @@ use crate::ui::output;
 
 /// Revert a service to its previous revision and wait for it to converge.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The number of replicas is not changed. \"ctl service history\" shows the revisions.\n\
+#[command(after_help = "The number of replicas stays, unless it would add writers to a volume.\n\
+         \"ctl service history\" shows the revisions.\n\
          \n\
-         Examples:\n  ctl service rollback web\n  ctl service rollback --to 3 web"
-)]
+         Examples:\n  ctl service rollback web\n  ctl service rollback --to 3 web")]
 pub(crate) struct Rollback {
     /// Revision to roll back to [default: the previous revision]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]

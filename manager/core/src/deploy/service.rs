@@ -211,6 +211,7 @@ pub fn roll_back_service(
         access::roll_back(store, service, &revision, reason, context)
     };
     check_claims(store, &new.service.spec)?;
+    super::writers::hidden_data::check(store, &new.service)?;
     if new.service.spec_version != service.spec_version {
         restart_dependents::restart_dependents(store, service, context, changes);
     }
@@ -233,6 +234,13 @@ fn can_keep_access_rules(store: &Store, service: &Service, target: &Revision) ->
 pub fn kept_access_rules(store: &Store, service: &Service, number: u64) -> Vec<String> {
     let Ok(target) = rollback_target(store, service, number) else { return Vec::new() };
     access::keep_in_service(store, service, &mut (*target.spec).clone())
+}
+
+/// Returns a note if a rollback to revision `number` scales the service down.
+#[must_use]
+pub fn rollback_scale_note(store: &Store, service: &Service, number: u64) -> Option<String> {
+    let target = rollback_target(store, service, number).ok()?;
+    revision::single_writer::scale_down_reason(store, service, target)
 }
 
 /// Checks that no update in the stack waits for `service` to complete.

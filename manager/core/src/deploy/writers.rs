@@ -2,7 +2,7 @@
 
 mod exclusive;
 mod existing_paths;
-mod hidden_data;
+pub(super) mod hidden_data;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

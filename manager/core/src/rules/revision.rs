@@ -2,7 +2,9 @@
 //! rollback. Networks, secrets and configs are kept while a revision references them.
 //!
 //! The replica count and the name are not part of a revision, so a rollback undoes neither scaling
-//! nor renaming.
+//! nor renaming. [`single_writer`] has the one exception.
+
+pub(crate) mod single_writer;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -422,7 +424,7 @@ pub fn rollback_target<'a>(store: &'a Store, service: &Service) -> Option<&'a Ar
     not_failed.or_else(|| others().next())
 }
 
-/// Rolls a service back to `revision`, keeping its current replica count. `reason` becomes the
+/// Rolls a service back to `revision`, keeping its replica count if that is safe. `reason` becomes the
 /// update status message. `ingress::access::roll_back` also keeps the access rules of routes.
 #[must_use]
 pub fn roll_back_to(
@@ -434,10 +436,11 @@ pub fn roll_back_to(
 ) -> RevisedService {
     let mut spec = (*revision.spec).clone();
     rename(&mut spec, service);
+    let scale_down = single_writer::scale_down_reason(store, service, revision);
     if let ServiceMode::Replicated(replicas)
     | ServiceMode::ReplicatedJob { completions: replicas, .. } = service.mode()
     {
-        set_replicas(&mut spec, replicas);
+        set_replicas(&mut spec, if scale_down.is_some() { 1 } else { replicas });
     }
 
     let origin = rollback_origin(revision.id.number);
@@ -449,7 +452,10 @@ pub fn roll_back_to(
     let is_changed = new.spec_version != service.spec_version;
     if is_changed && new.update.state() == UpdateState::Updating {
         new.update.set_state(UpdateState::RollingBack);
-        reason.clone_into(&mut new.update.message);
+        new.update.message = match scale_down {
+            Some(scale_down) => format!("{reason}; {scale_down}"),
+            None => reason.to_owned(),
+        };
     }
     revised
 }

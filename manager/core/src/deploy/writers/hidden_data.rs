@@ -3,15 +3,17 @@
 //! The node with the data refuses such a mount itself, but the task may start on any other node. A
 //! stack's earlier revision does not tell of the data if the stack was removed, so this reads records.
 
+use std::collections::BTreeSet;
+
 use shoal_proto::spec::volume::{self, Kind, Source};
 use shoal_proto::v1::{Mount, VolumeState};
 
 use crate::deploy::DeployError;
-use crate::store::{Service, Store, Volume};
+use crate::store::{Service, Slot, Store, Volume};
 use crate::volume::mounts;
 
 /// Checks the network volumes that `service` did not mount before.
-pub(super) fn check(store: &Store, service: &Service) -> Result<(), DeployError> {
+pub(in crate::deploy) fn check(store: &Store, service: &Service) -> Result<(), DeployError> {
     let before = || store.service(service.id).into_iter().flat_map(|old| mounts::of_service(old));
     for mount in mounts::of_service(service) {
         let Some(source) = network_source(mount) else { continue };
@@ -19,7 +21,10 @@ pub(super) fn check(store: &Store, service: &Service) -> Result<(), DeployError>
             continue;
         }
 
-        let mut records = store.volumes_named(&mount.source);
+        let slots = (1..=super::concurrency(service).max(1)).map(Slot);
+        let names: BTreeSet<String> =
+            slots.filter_map(|slot| mounts::source(service, mount, slot)).collect();
+        let mut records = names.iter().flat_map(|name| store.volumes_named(name));
         if let Some(local) = records.find(|record| has_local_data(store, record)) {
             let (name, node) = (local.name.clone(), local.node_name.clone());
             return Err(DeployError::HiddenFiles { name, node, mount: source.to_string() });

@@ -147,6 +147,21 @@ fn network_volume_does_not_take_the_name_of_a_record_with_local_data() {
 }
 
 #[test]
+fn templated_network_volume_does_not_take_the_name_of_local_data() {
+    let named = |on_network, name: &str| {
+        let mut spec = pinned_database(on_network);
+        name.clone_into(&mut mount_of(&mut spec, "db").source);
+        spec
+    };
+    let mut leader = Leader::new(2);
+    leader.submit(&named(false, "data1")).unwrap();
+
+    let error = leader.submit(&named(true, "data{{.Task.Slot}}")).unwrap_err();
+
+    assert!(matches!(&error, DeployError::HiddenFiles { name, .. } if name == "data1"), "{error}");
+}
+
+#[test]
 fn import_under_the_name_of_a_removed_network_volume_fills_a_local_volume() {
     let mut leader = Leader::new(2);
     leader.submit(&pinned_database(true)).unwrap();
