@@ -380,6 +380,11 @@ impl Session<'_> {
                 Ok(()) = applied.changed() => {
                     let ack = AssignmentsAck { sequence: *applied.borrow_and_update() };
                     is_synced = true;
+                    // The leader takes an acknowledgment without a conflict for an open port.
+                    if self.inventory.has_unreported_ports() {
+                        let inventory = self.inventory.report();
+                        outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
+                    }
                     outbound.send(wrap(agent_message::Message::Ack(ack))).await?;
                 }
 

@@ -25,7 +25,7 @@ use shoal_core::node::{self, Registration};
 use shoal_core::rules::lookup::LookupError;
 use shoal_core::stack::built_images;
 use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
-use shoal_core::store::{Changes, Store};
+use shoal_core::store::{Changes, Node, Store};
 use shoal_core::volume_operation;
 use shoal_lock::{Mutex, MutexGuard};
 use shoal_proto::v1::{
@@ -131,6 +131,14 @@ impl Dispatcher {
     /// Waits until all ready nodes have applied commit `version`.
     pub(crate) async fn applied_by_all(&self, version: u64) {
         self.shared.feed.all_acked(version).await;
+    }
+
+    /// Returns the newest commit whose ports the node has tried, provided that `node` has the
+    /// conflicts that it found. Otherwise returns 0.
+    pub(crate) fn ports_reported_through(&self, node: &Node) -> u64 {
+        // A node sends its conflicts before its acknowledgment, so they are read after it.
+        let applied = self.shared.feed.applied_by(node.id);
+        if self.shared.reports.has_unwritten_port_conflict(node) { 0 } else { applied }
     }
 
     /// Returns the nodes' heartbeats, which are timed with [`Self::now`].

@@ -17,7 +17,7 @@ use shoal_core::ingress::floating_address::WebhookCall;
 use shoal_core::rules::raft_membership;
 use shoal_core::rules::traffic::Reports;
 use shoal_core::rules::version::migration;
-use shoal_core::store::{Change, Notifier, Store};
+use shoal_core::store::{Change, Node, Notifier, Store};
 use shoal_lock::Mutex;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
@@ -258,6 +258,10 @@ impl Environment for ManagerEnvironment {
 
     fn is_image_missing(&self, store: &Store, image: ContentKey) -> bool {
         self.dispatcher.is_image_missing(store, image)
+    }
+
+    fn ports_reported_through(&self, node: &Node) -> u64 {
+        self.dispatcher.ports_reported_through(node)
     }
 
     fn liveness(&self) -> &Mutex<Liveness> {

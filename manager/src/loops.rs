@@ -34,7 +34,7 @@ use shoal_core::ingress::certificates::renewal_info::Suggestion;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::ingress::floating_address::WebhookCall;
 use shoal_core::rules::traffic::Reports;
-use shoal_core::store::{Change, Changes, Notifier, Store};
+use shoal_core::store::{Change, Changes, Node, Notifier, Store};
 use shoal_lock::Mutex;
 use shoal_proto::v1::{
     BackupRun, CheckImageTagRequest, DnsChallenge, ImagePlatforms, InspectRemoteImageRequest,
@@ -153,6 +153,8 @@ pub trait Environment: Send + Sync {
     fn with_traffic(&self, _access: &mut dyn FnMut(&mut Reports)) {}
     /// Returns whether it is certain that no ready node has a manifest or index.
     fn is_image_missing(&self, store: &Store, image: ContentKey) -> bool;
+    /// Returns the newest commit whose ports the node has tried and reported on.
+    fn ports_reported_through(&self, node: &Node) -> u64;
     /// Resolves a tag that services follow, and vets its image.
     async fn check_image(&self, request: CheckImageTagRequest) -> CheckOutcome;
     /// Returns the handle for Git sources, unless this environment cannot run `git`.

@@ -79,6 +79,11 @@ impl InventoryWatcher {
         }
     }
 
+    /// Returns whether the port conflicts have changed since the last report.
+    pub(super) fn has_unreported_ports(&self) -> bool {
+        self.port_conflicts.has_changed().unwrap_or_default()
+    }
+
     /// Returns the node's volumes, and marks them as reported.
     pub(super) fn report_volumes(&mut self) -> BTreeMap<String, VolumeCopy> {
         self.volumes.borrow_and_update().clone()

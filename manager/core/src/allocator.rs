@@ -33,10 +33,8 @@ use address::Usage;
 pub(crate) use address::static_matches;
 use error::AllocationError;
 use ipv6::Ipv6Map;
-pub(crate) use port::find_agent_port;
-#[cfg(test)]
-pub(crate) use port::publish;
 pub use port::{PortInUse, find_port_conflict};
+pub(crate) use port::{find_agent_port, publish};
 pub(crate) use subnet::{SubnetAllocation, shares_subnet};
 
 /// Name of the default network for services that belong to no stack and specify no network.

@@ -331,6 +331,17 @@ impl Control {
         }
     }
 
+    /// Tells the next pass how far the nodes have tried their ports, if a service has new ones.
+    /// `reported_through` returns the store version that a node has applied and reported on.
+    pub fn observe_ports(&mut self, store: &Store, reported_through: impl Fn(&Node) -> u64) {
+        let queued = self.services.iter().chain(self.waiting.keys());
+        let mut services = queued.filter_map(|id| store.service(*id));
+        if services.any(|service| revision::with_new_ports(store, service).is_some()) {
+            let versions = orchestrator::new_ports::awaited_nodes(store).map(reported_through);
+            self.leader_state.ports_reported_through = versions.fold(store.version(), u64::min);
+        }
+    }
+
     /// Ends the wait for the hosts of a cluster that boots, once all have opened a session with this
     /// leader.
     pub fn observe_sessions(&mut self, store: &Store, has_session: impl Fn(NodeId) -> bool) {

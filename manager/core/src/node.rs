@@ -31,6 +31,7 @@ pub use overlay_address::allocate_overlay_addresses;
 pub use readmission::readmitted_key;
 pub(crate) use reclaim::joined_as;
 pub use reclaim::{ReclaimError, reclaim};
+pub(crate) use status::port_conflicts;
 pub use status::{
     Registration, heartbeat_timeout, mark_unknown, marked_down, marked_ready, record_changes,
     registered, with_inventory,

@@ -20,7 +20,7 @@ mod long_running;
 pub mod manual_stop;
 mod mirror_outage;
 mod network_recreation;
-mod new_ports;
+pub(crate) mod new_ports;
 mod new_task;
 pub(crate) mod newer_schema;
 mod placed;

@@ -115,6 +115,11 @@ impl Feed {
         self.change(|acked| acked.acknowledged(node, sequence));
     }
 
+    /// Returns the newest commit that the node has applied, or 0 if it has no session.
+    pub(super) fn applied_by(&self, node: NodeId) -> u64 {
+        self.lock().acked.applied_by(node)
+    }
+
     /// Waits until all ready nodes have a session and have applied commit `version`. After an
     /// election, nodes need a moment to connect to the new leader.
     pub(super) async fn all_acked(&self, version: u64) {

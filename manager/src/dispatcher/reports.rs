@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::dispatch::status_reports::Reports;
-use shoal_core::store::Change;
+use shoal_core::store::{Change, Node};
 use shoal_lock::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,6 +32,10 @@ impl Writer {
     pub(super) fn update(&self, update: impl FnOnce(&mut Reports)) {
         update(&mut lock(&self.waiting));
         self.wake.send_replace(());
+    }
+
+    pub(super) fn has_unwritten_port_conflict(&self, node: &Node) -> bool {
+        lock(&self.waiting).has_unwritten_port_conflict(node)
     }
 }
 

@@ -40,6 +40,7 @@ impl Loop for ControlLoop {
         self.control.observe_images(store, |spec| {
             missing::check_specs(store, std::iter::once(spec), &is_missing).is_err()
         });
+        self.control.observe_ports(store, |node| self.env.ports_reported_through(node));
         self.control.observe_sessions(store, |id| self.env.liveness().lock().is_accepted(id));
         self.env.with_traffic(&mut |reports| self.control.observe_traffic(reports, now.uptime));
 

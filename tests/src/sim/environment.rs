@@ -17,7 +17,7 @@ use shoal_core::git_source::image_update::CheckOutcome;
 use shoal_core::image::locations::ContentKey;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::ingress::floating_address::WebhookCall;
-use shoal_core::store::{Change, Notifier, Origin, Store};
+use shoal_core::store::{Change, Node, Notifier, Origin, Store};
 use shoal_lock::{Mutex, MutexGuard};
 use shoal_manager::loops::{self, Environment, NotifyError};
 use shoal_manager::raft::{
@@ -173,6 +173,11 @@ impl Environment for SimEnvironment {
 
     fn is_image_missing(&self, _: &Store, _: ContentKey) -> bool {
         false
+    }
+
+    /// Simulated nodes bind no ports.
+    fn ports_reported_through(&self, _: &Node) -> u64 {
+        u64::MAX
     }
 
     fn liveness(&self) -> &Mutex<Liveness> {

@@ -4,6 +4,7 @@ mod colocation;
 mod conflicts;
 mod host_shutdown;
 mod list_limits;
+mod new_ports;
 mod properties;
 mod removals;
 mod returning_node;
@@ -68,7 +69,16 @@ impl Leader {
 
     /// Runs one pass. Returns whether it changed anything and when the next pass is due.
     fn pass(&mut self) -> (bool, Option<SystemTime>) {
+        self.pass_with_reports(|_| u64::MAX)
+    }
+
+    /// Runs one pass, before which each node has tried the ports of the version that `tried` returns.
+    fn pass_with_reports(
+        &mut self,
+        tried: impl Fn(&store::Node) -> u64,
+    ) -> (bool, Option<SystemTime>) {
         let control = &mut self.control;
+        control.observe_ports(&self.cluster.store, tried);
         let uptime = self.cluster.now.duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let pass = self.cluster.with(|store, context| control.run(store, uptime, context));
         let changed = !pass.changes.is_empty();

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use prost::Message;
-use shoal_proto::v1::{Inventory, TaskStatus, TaskStatusUpdate};
+use shoal_proto::v1::{Inventory, PortConflict, TaskStatus, TaskStatusUpdate};
 use shoal_proto::{NodeId, TaskId};
 
 use crate::clock_random::Instant;
 use crate::dispatch::rate_limit::{Limiter, log_write_cost};
 use crate::dispatch::status_validation::{self, ObservedError};
 use crate::node;
-use crate::store::{Change, Observation, Store, is_update};
+use crate::store::{Change, Node, Observation, Store, is_update};
 
 /// Maximum number of changes per Raft entry. `MAX_BATCH_BYTES` limits their size, though the last
 /// change may exceed it. Larger entries would delay later writes.
@@ -47,6 +47,8 @@ pub struct Reports {
     /// cannot delay them.
     tasks: NodeQueue<BTreeMap<TaskId, TaskStatus>>,
     inventories: NodeQueue<Inventory>,
+    /// The port conflicts in each node's latest inventory, as the store will have them.
+    port_conflicts: BTreeMap<NodeId, Vec<PortConflict>>,
 }
 
 /// A rate-limited queue with one pending item per node.
@@ -80,6 +82,7 @@ impl Reports {
     /// Discards a node's pending inventory when it opens a new session, which supersedes it.
     pub fn begin_session(&mut self, node: NodeId) {
         self.inventories.waiting.remove(&node);
+        self.port_conflicts.remove(&node);
     }
 
     /// Queues task status updates from `node`, ignoring tasks of other nodes. `clock` is the
@@ -107,11 +110,24 @@ impl Reports {
 
     /// Queues a node's inventory, replacing any pending inventory.
     pub fn queue_inventory(&mut self, node: NodeId, inventory: Inventory) {
+        match inventory.port_conflicts.is_empty() {
+            true => self.port_conflicts.remove(&node),
+            false => self.port_conflicts.insert(node, node::port_conflicts(&inventory)),
+        };
         self.inventories.waiting.insert(node, inventory);
+    }
+
+    /// Returns whether the node has reported a port conflict that its stored status still lacks.
+    #[must_use]
+    pub fn has_unwritten_port_conflict(&self, node: &Node) -> bool {
+        let reported = self.port_conflicts.get(&node.id);
+        reported.is_some_and(|reported| *reported != node.status.port_conflicts)
     }
 
     /// Dequeues the next batch. `store` must include all previously committed batches.
     pub fn take(&mut self, store: &Store, now: Instant) -> Batch {
+        self.port_conflicts.retain(|node, _| store.node(*node).is_some());
+
         let mut batch = Batch::default();
         for node in self.tasks.due(now) {
             if !batch.has_capacity() {

@@ -118,8 +118,7 @@ pub fn with_inventory(
     new.description.volumes.clone_from(&inventory.volumes);
     new.status.unschedulable_reason = inventory.unschedulable_reason.as_ref().map(sanitize);
 
-    let conflicts = inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS);
-    new.status.port_conflicts = conflicts.map(sanitize_port_conflict).collect();
+    new.status.port_conflicts = port_conflicts(inventory);
     new.status.firewall = inventory.firewall.as_ref().map(host_firewall::sanitize);
     new.status.warnings = inventory.warnings.as_ref().map(sanitize_warnings);
     new.status.host_addresses = host_addresses(store, &inventory.host_addresses);
@@ -142,8 +141,13 @@ pub fn with_inventory(
     Ok((new != *node).then_some(new))
 }
 
-fn sanitize_port_conflict(conflict: &PortConflict) -> PortConflict {
-    PortConflict { holder: truncate(&conflict.holder, MAX_NAME_LEN), ..conflict.clone() }
+/// Returns the port conflicts of an inventory as they are stored.
+pub(crate) fn port_conflicts(inventory: &Inventory) -> Vec<PortConflict> {
+    let sanitize = |conflict: &PortConflict| PortConflict {
+        holder: truncate(&conflict.holder, MAX_NAME_LEN),
+        ..conflict.clone()
+    };
+    inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS).map(sanitize).collect()
 }
 
 fn sanitize_warnings(warnings: &NodeWarnings) -> NodeWarnings {

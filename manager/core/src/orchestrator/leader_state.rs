@@ -28,6 +28,10 @@ pub struct LeaderState {
     released_at: BTreeMap<TaskId, Option<Duration>>,
     /// When a conflict that would roll back each revision was first seen.
     port_conflict_since: BTreeMap<RevisionId, Duration>,
+    /// When each revision first waited only for the nodes to try its new ports.
+    awaits_ports_since: BTreeMap<RevisionId, Duration>,
+    /// The store version whose ports the nodes have tried, with all their conflicts in the store.
+    pub(crate) ports_reported_through: u64,
     /// The rollback targets whose image no node has, as of the start of the pass.
     pub(crate) without_image: BTreeSet<RevisionId>,
     /// The updates that are judged by their answers.
@@ -55,9 +59,13 @@ impl LeaderState {
         self.ahead_since.retain(|id, _| store.task(*id).is_some());
         self.released_at.retain(|id, _| store.task(*id).is_some());
         self.failing_since.retain(|id, _| store.service(*id).is_some());
-        self.port_conflict_since.retain(|id, _| {
-            store.revisions(id.service).next_back().is_some_and(|revision| revision.id == *id)
-        });
+
+        let has_new_ports = |id: &RevisionId| {
+            let latest = store.revisions(id.service).next_back();
+            latest.is_some_and(|revision| revision.id == *id && revision.has_new_ports)
+        };
+        self.port_conflict_since.retain(|id, _| has_new_ports(id));
+        self.awaits_ports_since.retain(|id, _| has_new_ports(id));
     }
 
     pub(super) fn uptime(&self) -> Duration {
@@ -113,6 +121,11 @@ impl LeaderState {
             return Duration::ZERO;
         }
         self.uptime.saturating_sub(*self.port_conflict_since.entry(id).or_insert(self.uptime))
+    }
+
+    /// Returns how long the revision has waited for the nodes to try its new ports.
+    pub(super) fn awaiting_port_reports_for(&mut self, id: RevisionId) -> Duration {
+        self.uptime.saturating_sub(*self.awaits_ports_since.entry(id).or_insert(self.uptime))
     }
 
     /// Stops tracking the running time of `tasks`.

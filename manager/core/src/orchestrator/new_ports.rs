@@ -3,27 +3,42 @@
 
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
     NodeAvailability, NodeState, PortConflict, PortSpec, UpdateFailureAction, UpdateState,
     UpdateStatus,
 };
 
 use super::leader_state::LeaderState;
-use super::updater;
+use super::{rollout, updater};
+use crate::allocator;
 use crate::clock_random::Context;
 use crate::ingress::access;
-use crate::rules::revision;
+use crate::rules::{edge, revision};
 use crate::store::{Changes, Node, Revision, Service, ServiceMode, Store};
 
-/// Time allowed for the nodes to report a conflict for a new ingress port.
-pub(super) const PORT_REPORT_DELAY: Duration = Duration::from_secs(3);
+/// How long a converged service waits for a node to try its new ports. A node with a hung disk stays
+/// ready, and must not block every deploy.
+const PORT_REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bounds of the pause between two checks of that wait. A node's acknowledgment commits nothing.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a port conflict must last to fail a rollout. A report can be outdated for up to 10
 /// seconds, until the node retries the port.
 pub(super) const PORT_CONFLICT_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A conflict and the node that reports it.
 pub(super) type Reported<'a> = (&'a Node, &'a PortConflict);
+
+fn is_in_use(node: &Node) -> bool {
+    node.status.state() == NodeState::Ready && node.spec.availability() != NodeAvailability::Drain
+}
+
+/// Returns the nodes that must have tried a new port before it counts as open.
+pub(crate) fn awaited_nodes(store: &Store) -> impl Iterator<Item = &Node> {
+    let nodes = edge::nodes(store).map(|node| &**node);
+    nodes.filter(|node| is_in_use(node) && !node.has_announced_stop())
+}
 
 /// Returns the conflicts that keep remote clients of a node in use from the service's `ports`.
 pub(super) fn conflicts<'a>(
@@ -47,10 +62,7 @@ pub(super) fn conflicts<'a>(
             && ports.iter().any(|port| conflict.is_for(port) && counts(port))
     };
 
-    let nodes = store.nodes_with_port_conflicts().filter(|node| {
-        node.status.state() == NodeState::Ready
-            && node.spec.availability() != NodeAvailability::Drain
-    });
+    let nodes = store.nodes_with_port_conflicts().filter(|node| is_in_use(node));
     let all = nodes.flat_map(|node| {
         node.status.port_conflicts.iter().map(move |conflict| (&**node, conflict))
     });
@@ -121,7 +133,7 @@ pub(super) fn reconcile(
     let lasted = leader_state.port_conflict_for(latest.id, target.is_some());
 
     let Some((node, conflict)) = conflicts.first() else {
-        return (false, confirm(store, service, latest, context, changes));
+        return (false, confirm(store, service, latest, leader_state, context, changes));
     };
     let Some(target) = target else { return (false, None) };
     if lasted < PORT_CONFLICT_TIMEOUT {
@@ -141,23 +153,38 @@ pub(super) fn reconcile(
     (true, None)
 }
 
-/// Records that the ports of `latest` are no longer new once the service has converged. Returns
-/// when to check again.
+/// Returns whether the service has converged, and only the leader's confirmation of its new ports is
+/// missing.
+pub(super) fn awaits_confirmation(store: &Store, service: &Service, now: SystemTime) -> bool {
+    // The leader never confirms the ports of a service that it does not reconcile.
+    let is_reconciled = !service.is_stopped() && !service.job.skipped && !store.holds_tasks();
+    is_reconciled
+        && revision::with_new_ports(store, service).is_some()
+        && service.is_updated()
+        && rollout::has_converged(store, service, now)
+}
+
+/// Records that the ports of `latest` are no longer new, once the service has converged and the nodes
+/// have tried them. Returns when to check again.
 fn confirm(
     store: &Store,
     service: &Service,
     latest: &Revision,
+    leader_state: &mut LeaderState,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
-    let age = abs_diff(context.now, system_time(&latest.meta.created_at));
-    if age < PORT_REPORT_DELAY {
-        return Some(context.now + (PORT_REPORT_DELAY - age));
+    if !awaits_confirmation(store, service, context.now) {
+        return None;
     }
-    let counts = super::counts(store, service);
-    if service.is_updated() && counts.updated >= counts.desired {
-        changes.update(context, Revision { has_new_ports: false, ..latest.clone() });
+
+    let is_allocated = service.ports == allocator::publish(store, service);
+    let are_tried = is_allocated && service.meta.version <= leader_state.ports_reported_through;
+    let waited = leader_state.awaiting_port_reports_for(latest.id);
+    if !are_tried && waited < PORT_REPORT_TIMEOUT {
+        return Some(context.now + (waited / 4).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
     }
+    changes.update(context, Revision { has_new_ports: false, ..latest.clone() });
     None
 }
 

@@ -26,7 +26,7 @@ use super::{dependency, global, job, new_ports, replicated};
 use crate::rules::network_change;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
-pub use ports::{awaits_port_rollback, has_new_ingress_port, port_conflicts, port_rollback_hint};
+pub use ports::{awaits_port_rollback, port_conflicts, port_rollback_hint};
 pub use tracker::Tracker;
 
 /// The service state to wait for, captured immediately after a change.
@@ -47,6 +47,21 @@ pub struct RolloutTarget {
     pub is_paused: bool,
     /// Whether the service was stopped after the change, so that its tasks must stop.
     pub is_stopped: bool,
+}
+
+impl RolloutTarget {
+    /// Returns the target of a change at `since` that left `service` running with its present spec.
+    pub(crate) fn running(service: &Service, since: SystemTime) -> Self {
+        Self {
+            service: service.id,
+            name: service.spec.name.clone(),
+            spec_version: service.spec_version,
+            job_iteration: service.job.iteration,
+            since,
+            is_paused: false,
+            is_stopped: false,
+        }
+    }
 }
 
 /// The current outcome of a rollout.
@@ -111,6 +126,11 @@ pub fn evaluate(
         true => view.evaluate_job(),
         false => view.evaluate_service(),
     }
+}
+
+/// Returns whether the tasks of `service` match its spec.
+pub(super) fn has_converged(store: &Store, service: &Service, now: SystemTime) -> bool {
+    evaluate(store, &RolloutTarget::running(service, now), now).0 == RolloutOutcome::Converged
 }
 
 /// Returns the actions for the commands in the reasons of a rollout that has not converged.

@@ -128,6 +128,14 @@ impl AckedVersions {
         self.version >= version && self.behind.first().is_none_or(|(oldest, _)| *oldest > version)
     }
 
+    /// Returns the newest commit that the node has applied, or 0 if it has no session.
+    #[must_use]
+    pub fn applied_by(&self, node: NodeId) -> u64 {
+        let Some(state) = self.nodes.get(&node) else { return 0 };
+        let before_unacked = state.oldest_unacked().map(|version| version.saturating_sub(1));
+        before_unacked.map_or(self.version, |version| version.min(self.version))
+    }
+
     /// Returns the two nodes that are furthest behind. Waiters only need to recheck when this
     /// changes.
     #[must_use]

@@ -113,12 +113,14 @@ fn tracks_acknowledged_and_irrelevant_versions() {
     for (number, step) in ["noted", "being built", "in flight"].into_iter().enumerate() {
         assert!(all.others_acked(5, a) && !all.others_acked(6, a), "{step}");
         assert!(all.others_acked(7, b), "a node does not wait for itself");
+        assert_eq!(all.applied_by(b), 5, "{step}");
         match number {
             0 => all.start_message(b, session),
             _ => all.sent(b, session, Some(2)),
         }
     }
     all.acknowledged(b, 2);
+    assert_eq!(all.applied_by(b), 7);
     assert!(all.others_acked(7, a));
     // A node that never acknowledges uses bounded memory and is still waited for.
     for number in 3..1000 {
@@ -135,6 +137,7 @@ fn tracks_acknowledged_and_irrelevant_versions() {
     all.end(b, session);
     assert!(!all.others_acked(1, a));
     all.end(b, again);
+    assert_eq!(all.applied_by(b), 0, "a disconnected node has applied nothing");
     assert!(all.others_acked(7, a), "a disconnected node is not waited for");
     assert_eq!(all.furthest_behind(), [None, None]);
 }

@@ -146,3 +146,22 @@ fn batch_size_is_bounded() {
     let later = BEGIN + SECOND * 60;
     assert_eq!(reports.take(&cluster.store, later).refused.len(), 1);
 }
+
+#[test]
+fn port_conflict_is_unwritten_until_the_store_has_it() {
+    let mut cluster = cluster();
+    let mut reports = Reports::default();
+    let id = NodeId::from_bits(1);
+    let conflict = PortConflict { port: 8080, holder: "x".repeat(1000), ..PortConflict::default() };
+    let inventory = Inventory { port_conflicts: vec![conflict], ..Inventory::default() };
+    let is_unwritten = |reports: &Reports, cluster: &Cluster| {
+        reports.has_unwritten_port_conflict(cluster.store.node(id).unwrap())
+    };
+
+    reports.queue_inventory(id, inventory);
+    let batch = reports.take(&cluster.store, BEGIN);
+    assert!(is_unwritten(&reports, &cluster), "the batch is not committed");
+
+    cluster.apply(batch.changes);
+    assert!(!is_unwritten(&reports, &cluster));
+}

@@ -1,9 +1,6 @@
 //! Finds the port conflicts that do not show as failed tasks.
 
-use std::time::{Duration, SystemTime};
-
-use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{PortSpec, PublishMode, RemedyKind, TaskState};
+use shoal_proto::v1::{PortSpec, RemedyKind, TaskState};
 use shoal_proto::{Advice, advice};
 
 use super::RolloutTarget;
@@ -14,8 +11,6 @@ use crate::store::{Service, Store, Task};
 
 /// Maximum number of conflicts listed per service. Every node can report one.
 const MAX_CONFLICTS: usize = 10;
-/// How long after a revision its ports count as new.
-const NEW_PORT_PERIOD: Duration = Duration::from_secs(30);
 
 /// Describes the ports that the service does not get: those that nodes report as held by another
 /// party, and host-mode ports for which a task waits. A conflict can be temporary, while the holder
@@ -94,15 +89,4 @@ fn waiting_task<'a>(store: &'a Store, service: &Service) -> Option<&'a Task> {
     });
     let newest = waiting.max_by_key(|task| task.order())?;
     is_blocked(newest).then_some(&**newest)
-}
-
-/// Returns whether an update has just added an ingress port. That starts no task, so the rollout
-/// converges before the nodes can report a conflict.
-#[must_use]
-pub fn has_new_ingress_port(store: &Store, awaited: &RolloutTarget, now: SystemTime) -> bool {
-    let mut revisions = store.revisions(awaited.service).rev();
-    let (Some(new), Some(old)) = (revisions.next(), revisions.next()) else { return false };
-    let mut ingress = new.spec.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
-    abs_diff(now, system_time(&new.meta.created_at)) < NEW_PORT_PERIOD
-        && ingress.any(|port| !old.spec.ports.contains(port))
 }

@@ -8,7 +8,7 @@ use shoal_proto::v1::{RolloutState, RolloutStatus, ServiceProgress, VolumeOperat
 
 use super::{RolloutOutcome, RolloutTarget};
 use crate::ingress::health::describe_closed_moved_ports;
-use crate::orchestrator::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
+use crate::orchestrator::new_ports::{self, PORT_CONFLICT_TIMEOUT};
 use crate::store::{Object, Store};
 
 /// Maximum monitor period.
@@ -23,8 +23,6 @@ pub struct Tracker {
     /// Names of the volumes whose conversions must succeed too.
     conversions: Vec<String>,
     monitor: Duration,
-    /// Deadline for the nodes to report conflicts on new ports. The first poll sets it.
-    port_report_deadline: Option<Duration>,
     /// When the current port conflicts or closed ports fail the rollout.
     fails_at: Option<Duration>,
     /// When the monitor period ends, if all services have converged.
@@ -37,15 +35,7 @@ impl Tracker {
     pub fn new(targets: Vec<RolloutTarget>, monitor: Duration) -> Self {
         let ids = targets.iter().map(|target| target.service).collect();
         let monitor = monitor.min(MAX_MONITOR);
-        Self {
-            targets,
-            ids,
-            conversions: Vec::new(),
-            monitor,
-            port_report_deadline: None,
-            fails_at: None,
-            stable_at: None,
-        }
+        Self { targets, ids, conversions: Vec::new(), monitor, fails_at: None, stable_at: None }
     }
 
     /// Also waits until the named volumes have been copied onto their mirrors, or back.
@@ -60,6 +50,7 @@ impl Tracker {
         match object {
             Object::Service(service) => self.ids.contains(&service.id),
             Object::Task(task) => self.ids.contains(&task.service),
+            Object::Revision(revision) => self.ids.contains(&revision.id.service),
             Object::Volume(volume) => self.conversions.contains(&volume.name),
             // A node going down causes rescheduling, and tasks wait for a recreated network.
             Object::Node(_) | Object::Network(_) => true,
@@ -69,8 +60,6 @@ impl Tracker {
 
     /// Returns the current status.
     pub fn poll(&mut self, store: &Store, now: SystemTime, uptime: Duration) -> RolloutStatus {
-        self.start_port_report_timer(store, now, uptime);
-
         let CombinedStatus { mut status, mut waits_only_for_ports } =
             combine_services(store, &self.targets, now);
         let is_done = status.state() == RolloutState::Done;
@@ -111,17 +100,6 @@ impl Tracker {
         services.flat_map(|service| describe_closed_moved_ports(store, service)).collect()
     }
 
-    /// Sets the deadline for port reports, once. Without a new port, there is nothing to wait for.
-    fn start_port_report_timer(&mut self, store: &Store, now: SystemTime, uptime: Duration) {
-        if self.port_report_deadline.is_some() {
-            return;
-        }
-        let has_new_port =
-            self.targets.iter().any(|target| super::has_new_ingress_port(store, target, now));
-        let delay = if has_new_port { PORT_REPORT_DELAY } else { Duration::ZERO };
-        self.port_report_deadline = Some(uptime + delay);
-    }
-
     /// Runs the conflict timeout for as long as the rollout waits only for ports.
     fn update_conflict_timer(&mut self, waits_only_for_ports: bool, uptime: Duration) {
         if !waits_only_for_ports {
@@ -131,8 +109,7 @@ impl Tracker {
         }
     }
 
-    /// Runs the monitor period for as long as all services stay converged. The period does not end
-    /// before the deadline for port reports.
+    /// Runs the monitor period for as long as all services stay converged.
     fn update_monitor_timer(
         &mut self,
         has_converged: bool,
@@ -143,8 +120,7 @@ impl Tracker {
         if !has_converged {
             self.stable_at = None;
         } else if self.stable_at.is_none() {
-            let monitor_end = uptime + self.remaining_monitor_period(store, now);
-            self.stable_at = Some(monitor_end.max(self.port_report_deadline.unwrap_or_default()));
+            self.stable_at = Some(uptime + self.remaining_monitor_period(store, now));
         }
     }
 
@@ -201,6 +177,26 @@ struct CombinedStatus {
     waits_only_for_ports: bool,
 }
 
+/// Keeps a converged service in progress until the leader has confirmed its new ports, or a node has
+/// reported `conflicts`.
+fn with_port_confirmation(
+    store: &Store,
+    target: &RolloutTarget,
+    outcome: RolloutOutcome,
+    conflicts: &[String],
+    now: SystemTime,
+) -> RolloutOutcome {
+    let is_unconfirmed = || {
+        let service = store.service(target.service);
+        service.is_some_and(|service| new_ports::awaits_confirmation(store, service, now))
+    };
+    if outcome == RolloutOutcome::Converged && conflicts.is_empty() && is_unconfirmed() {
+        let reason = format!("{}: waiting for the nodes to open its new ports", target.name);
+        return RolloutOutcome::InProgress(vec![reason]);
+    }
+    outcome
+}
+
 /// Evaluates the rollout of each service, and combines the outcomes.
 fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -> CombinedStatus {
     let mut status = RolloutStatus::default();
@@ -227,6 +223,7 @@ fn combine_services(store: &Store, awaited: &[RolloutTarget], now: SystemTime) -
         }));
 
         let conflicts = super::port_conflicts(store, service);
+        let outcome = with_port_confirmation(store, service, outcome, &conflicts, now);
         let is_converged = outcome == RolloutOutcome::Converged;
         all_converged &= is_converged && conflicts.is_empty();
         only_conflicts_remain &= match conflicts.is_empty() {

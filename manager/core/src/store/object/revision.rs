@@ -53,7 +53,7 @@ pub struct Revision {
     /// Whether the revision had failed tasks and no working tasks when it was superseded.
     pub failed: bool,
     /// Whether the revision adds ingress ports, and has not yet converged without a conflict for
-    /// them.
+    /// them after the nodes have tried them.
     pub has_new_ports: bool,
     /// The requesting user. Empty if the change was automatic, or if the user is unknown.
     pub user: String,

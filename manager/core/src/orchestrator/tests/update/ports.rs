@@ -14,7 +14,7 @@ impl Script {
         let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
         script.cluster.put(store::Cluster { meta: Meta::default(), state });
         script.publish(6700);
-        script.wait(3);
+        script.wait(30);
         script
     }
 
