@@ -240,7 +240,7 @@ pub fn kept_access_rules(store: &Store, service: &Service, number: u64) -> Vec<S
 #[must_use]
 pub fn rollback_scale_note(store: &Store, service: &Service, number: u64) -> Option<String> {
     let target = rollback_target(store, service, number).ok()?;
-    revision::single_writer::scale_down_reason(store, service, target)
+    revision::single_writer::scale_down_reason(store, service, &target.spec, target.id.number)
 }
 
 /// Checks that no update in the stack waits for `service` to complete.

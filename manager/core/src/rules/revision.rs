@@ -436,7 +436,8 @@ pub fn roll_back_to(
 ) -> RevisedService {
     let mut spec = (*revision.spec).clone();
     rename(&mut spec, service);
-    let scale_down = single_writer::scale_down_reason(store, service, revision);
+    let scale_down =
+        single_writer::scale_down_reason(store, service, &revision.spec, revision.id.number);
     if let ServiceMode::Replicated(replicas)
     | ServiceMode::ReplicatedJob { completions: replicas, .. } = service.mode()
     {

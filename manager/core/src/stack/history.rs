@@ -14,6 +14,7 @@ pub mod markers;
 mod plan;
 mod revert;
 mod rollback;
+mod single_writers;
 mod snapshot;
 #[cfg(test)]
 mod tests;

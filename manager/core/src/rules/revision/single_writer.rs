@@ -5,18 +5,20 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{Mount, VolumeReplicas};
+use shoal_proto::v1::{Mount, ServiceSpec, VolumeReplicas};
 
-use crate::store::{Revision, Service, ServiceMode, Store};
+use crate::store::{Service, ServiceMode, Store};
 use crate::volume::{describe, mounts};
 
-/// Returns why a rollback of `service` to `revision` must leave one replica, if it must.
+/// Returns why a return of `service` to `spec` must leave one replica, if it must. `spec` has the
+/// replica count of the service's or stack's revision `number`.
 pub(crate) fn scale_down_reason(
     store: &Store,
     service: &Service,
-    revision: &Revision,
+    spec: &ServiceSpec,
+    number: u64,
 ) -> Option<String> {
-    let earlier = Service { spec: Arc::clone(&revision.spec), ..service.clone() };
+    let earlier = Service { spec: Arc::new(spec.clone()), ..service.clone() };
     let (ServiceMode::Replicated(2..), ServiceMode::Replicated(..=1)) =
         (service.mode(), earlier.mode())
     else {
@@ -37,17 +39,16 @@ pub(crate) fn scale_down_reason(
     let mut sources =
         undecided.filter_map(|mount| mounts::source(&earlier, mount, mounts::FIRST_SLOT));
     Some(format!(
-        "{} now has one replica, as the only writer of {} in revision {}",
+        "{} now has one replica, as the only writer of {} in revision {number}",
         service.spec.name,
         describe(&sources.next()?),
-        revision.id.number
     ))
 }
 
 #[cfg(test)]
 mod tests {
     use shoal_proto::ServiceId;
-    use shoal_proto::v1::{MountType, ServiceSpec};
+    use shoal_proto::v1::MountType;
 
     use super::*;
     use crate::rules::revision::{initial, roll_back_to, with_spec};

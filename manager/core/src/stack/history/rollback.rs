@@ -9,7 +9,7 @@ use shoal_proto::v1::{
     PayloadKind, ProjectFile, StackPayload, StackSource, StackSpec, UpdateState, UpdateStatus,
 };
 
-use super::{diff, imposed, keep_access_rules, revert, snapshot};
+use super::{diff, imposed, keep_access_rules, revert, single_writers, snapshot};
 use crate::clock_random::Context;
 use crate::deploy::variables::{self, ChangedVariable};
 use crate::deploy::{
@@ -203,6 +203,7 @@ pub(crate) fn restored_spec(
     if !options.drop_access_rules {
         notes.extend(keep_access_rules(store, &mut spec));
     }
+    notes.extend(single_writers::keep(store, revision, &mut spec));
     (spec, notes)
 }
 

@@ -1,13 +1,13 @@
 //! Tests of drift and of manual scaling.
 
-use shoal_proto::v1::{ClusterState, ServiceSpec, StackSource};
+use shoal_proto::v1::{ClusterState, Mount, MountType, ServiceSpec, StackSource};
 
 use super::*;
 use crate::consequence::{self, Request};
 use crate::deploy::{deploy_stack, remove_service, update_service};
 use crate::rules::origin::Origin;
 use crate::rules::revision::set_replicas;
-use crate::stack::history::record;
+use crate::stack::history::{RollbackOptions, record, roll_back};
 use crate::store::{self, Meta};
 use crate::testing::{Cluster, declared, stack_spec};
 
@@ -198,6 +198,34 @@ fn file_without_replicas_keeps_a_scale_above_zero() {
     assert!(scene.drift().contains("ann changed deploy.replicas"));
     assert!(scene.deploy("", None).contains("undoes"));
     assert_eq!(scene.count(), 1);
+}
+
+#[test]
+fn rollback_keeps_a_scale_only_if_that_adds_no_writers() {
+    for (read_only, expected) in [(true, 3), (false, 1)] {
+        let mut scene = Scene::new();
+        let mut first = file("", None);
+        let task = declared(&mut first, "web").task.get_or_insert_default();
+        task.container.get_or_insert_default().mounts.push(Mount {
+            r#type: MountType::Bind.into(),
+            source: "/srv/data".to_owned(),
+            target: "/data".to_owned(),
+            read_only,
+            ..Mount::default()
+        });
+        scene.apply(&first, "", None);
+        scene.deploy("", None);
+        scene.scale(3);
+        let target = scene.0.store.stack_revisions(scene.stack().id).next().cloned().unwrap();
+
+        let summary = scene.0.commit(|store, context, changes| {
+            roll_back(store, &target, RollbackOptions::default(), context, changes).unwrap()
+        });
+
+        assert_eq!(scene.count(), expected);
+        let is_explained = summary.notes.concat().contains("app_web now has one replica");
+        assert_eq!(is_explained, expected == 1, "{:?}", summary.notes);
+    }
 }
 
 #[test]
