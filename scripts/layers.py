@@ -23,7 +23,7 @@ LAYERS = {
     " < volume backup_policy allocator scheduler orchestrator mirror < conflict < volume_operation < backup"
     " < alert control_loops < image secrets_configs network node standalone_container deploy stack view watch"
     " < access consequence dispatch < git_source < restore < operation",
-    "manager/core/src/rules": "budget name lookup origin settings version cron_schedule cloud_metadata encryption"
+    "manager/core/src/rules": "budget mounts name lookup origin settings version cron_schedule cloud_metadata encryption"
     " host_features full_disk oom_kills raft_membership lockout node_shutdown template_catalog space_claim job_retries traffic"
     " < image_policy revision deployed_revisions payload_version file_updates network_change cutover placement colocation"
     " < edge host_firewall network_path",

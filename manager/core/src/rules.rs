@@ -19,6 +19,7 @@ pub(crate) mod image_policy;
 mod job_retries;
 pub mod lockout;
 pub mod lookup;
+pub(crate) mod mounts;
 pub(crate) mod name;
 pub(crate) mod network_change;
 pub mod network_path;

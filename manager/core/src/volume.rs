@@ -18,7 +18,6 @@ pub(crate) mod difference;
 pub(crate) mod diverged_copy;
 pub(crate) mod group;
 mod mirror_copy;
-pub(crate) mod mounts;
 pub(crate) mod offline;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
@@ -38,6 +37,8 @@ use std::sync::Arc;
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeState;
 pub use shoal_proto::volume::{copy_id, describe, node_copy};
+
+pub(crate) use crate::rules::mounts;
 
 pub use admin::{Busy, VolumeError, adopt, recovered, remove, reset};
 pub use difference::VerifyRefusal;

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::{Mount, ServiceSpec, VolumeReplicas};
+use shoal_proto::volume::describe;
 
+use crate::rules::mounts;
 use crate::store::{Service, ServiceMode, Store};
-use crate::volume::{describe, mounts};
 
 /// Returns why a return of `service` to `spec` must leave one replica, if it must. `spec` has the
 /// replica count of the service's or stack's revision `number`.
