@@ -163,6 +163,10 @@ pub struct ExecRequest {
     /// waits for the first, and gets its exit code without its output. Shims of release 0.1 run the
     /// command again.
     pub idempotency_key: Option<String>,
+    /// Whether a timeout or a disconnect ends the command's children first, so that the container's
+    /// PID 1 inherits none. A script may then run its next lines, so it must be harmless.
+    #[serde(default)]
+    pub ends_children_first: bool,
 }
 
 /// How the stdio of an exec process is handled.

@@ -6,6 +6,7 @@
 
 mod attached_client;
 mod exec;
+mod exec_children;
 mod exec_status;
 mod fork_server;
 mod lease_watchdog;

@@ -36,6 +36,7 @@ pub(super) async fn write(
         args: dump.command.clone(),
         user: dump.user.clone(),
         mode: ExecMode::Attach,
+        ends_children_first: true,
         ..ExecRequest::default()
     };
     // Dropping the streams hangs up the command.

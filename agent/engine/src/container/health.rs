@@ -319,6 +319,7 @@ async fn exec_check(
         args: args.to_vec(),
         timeout_ms: timeout.as_millis().try_into().unwrap_or(u64::MAX),
         max_output: MAX_OUTPUT,
+        ends_children_first: true,
         ..ExecRequest::default()
     };
 

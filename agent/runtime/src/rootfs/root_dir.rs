@@ -319,7 +319,16 @@ impl Procfs {
 
     /// Opens a file relative to /proc for writing.
     pub(crate) fn open(&self, file: &str) -> io::Result<File> {
+        self.open_with(file, OFlags::WRONLY)
+    }
+
+    /// Reads a file relative to /proc.
+    pub(crate) fn read(&self, file: &str) -> io::Result<String> {
+        io::read_to_string(self.open_with(file, OFlags::RDONLY)?)
+    }
+
+    fn open_with(&self, file: &str, flags: OFlags) -> io::Result<File> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
-        self.0.resolve(Path::new(file), OFlags::WRONLY, resolve).map(File::from)
+        self.0.resolve(Path::new(file), flags, resolve).map(File::from)
     }
 }

@@ -13,6 +13,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
 
 use super::attached_client::Client;
+use super::exec_children::Children;
 use super::exec_status::{self, EXEC_TIMEOUT, read_until};
 use super::stdio_relay::{Relay, Streams, Token};
 use super::{Pipes, Settings, StreamSettings, exit_status, make_pipe, wait_for};
@@ -114,6 +115,8 @@ struct RunningExec {
     streams: Streams,
     /// A signalfd for SIGCHLD.
     signals: OwnedFd,
+    /// Set if the process's children must end before it.
+    children: Option<Children>,
 }
 
 /// Reaps terminated children, like [`sys::wait_reaping_others`]. Returns the command's status if it
@@ -166,7 +169,9 @@ fn exec(
     let deadline = limit.and_then(|limit| started_at.checked_add(limit));
 
     let plan = Plan::read(&settings.dir)?.with_secret_env()?;
-    let host_procfs = Root::current().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
+    let open_procfs = || Root::current().and_then(|host| host.procfs()).map_err(SetupError::Io);
+    let host_procfs = open_procfs()?;
+    let children = request.ends_children_first.then(open_procfs).transpose()?.map(Children);
     let container = enter(settings, init, &plan)?;
     let pending = start(&container, &plan, request, host_procfs)?;
 
@@ -202,7 +207,7 @@ fn exec(
     // The shim blocks SIGCHLD, so an earlier signal is still pending.
     let signals =
         sys::signal_fd(&[libc::SIGCHLD]).context("cannot create a signalfd for SIGCHLD")?;
-    let running = RunningExec { process, streams: pending.streams, signals };
+    let running = RunningExec { process, streams: pending.streams, signals, children };
     match request.mode {
         ExecMode::Collect => collect(running, request, deadline).map(Some).map_err(Failure::from),
         ExecMode::Attach | ExecMode::Detach => {
@@ -417,6 +422,9 @@ fn collect(
         let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         if remaining.is_some_and(|remaining| remaining.is_zero()) && !timed_out {
             timed_out = true;
+            if let Some(children) = &running.children {
+                children.end(&running.process, libc::SIGKILL);
+            }
             kill(&running.process);
         }
 
@@ -449,7 +457,9 @@ fn collect(
     };
 
     drain(&mut output, &mut collected, capacity);
-    Ok(ExecResult { exit_code: end.code(), output: collected, timed_out })
+    // A command whose children were killed may have exited by itself.
+    let exit_code = if timed_out { 128 + libc::SIGKILL } else { end.code() };
+    Ok(ExecResult { exit_code, output: collected, timed_out })
 }
 
 /// Reads only the output that is already buffered, since child processes may keep the pipes open.
@@ -495,6 +505,7 @@ fn relay_streams(
     if let Some(client) = client.and_then(|client| Client::new(client, request.stdin).ok()) {
         let process = running.process.try_clone();
         relay.follows_client = Some(process?);
+        relay.children = running.children;
         relay.attach(client);
     }
 

@@ -9,6 +9,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout};
 
 use super::attached_client::{Client, Message};
+use super::exec_children::Children;
 use crate::exit::ExitStatus;
 use crate::log::sink::Sink;
 use crate::log::writer::Stream;
@@ -47,6 +48,8 @@ pub(super) struct Relay {
     /// The process, if it is tied to its client as an exec is. It blocks on a slow client and is
     /// hung up when the client disconnects.
     pub(super) follows_client: Option<Process>,
+    /// Set if that process's children must be hung up before it.
+    pub(super) children: Option<Children>,
     /// Whether a client that owns the container has disconnected.
     pub(super) has_lost_owner: bool,
     clients: Vec<Client>,
@@ -75,6 +78,7 @@ impl Relay {
             close_input: false,
             input_once: false,
             follows_client: None,
+            children: None,
             has_lost_owner: false,
             clients: Vec::new(),
             sink,
@@ -224,6 +228,9 @@ impl Relay {
             self.streams.input = None;
             self.streams.output = [None, None];
             return;
+        }
+        if let Some(children) = &self.children {
+            children.end(process, libc::SIGHUP);
         }
         for signal in [libc::SIGHUP, libc::SIGCONT] {
             // The process may have just exited. Like the kernel, also send SIGCONT in case it is

@@ -38,6 +38,34 @@ fn exec_process_count(fixture: &Fixture) -> usize {
     lines.filter(|line| line.contains("500")).count()
 }
 
+/// `sleep` reaps nothing, so every orphan stays in the container as a zombie.
+pub(super) fn ended_exec_leaves_no_orphan_to_init(fixture: &Fixture) {
+    fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
+    let [init] = fixture.runtime.processes("box")[..] else { panic!("expected one process") };
+    let orphans = || fs::read_to_string(format!("/proc/{init}/task/{init}/children")).unwrap();
+    // Two shells and two `sleep` processes, on three levels.
+    let line = "sh -c 'sleep 500; true' | sleep 500; true";
+    let hang_up = |change| {
+        let client = start_exec(fixture, line, change);
+        until("the processes are running", || exec_process_count(fixture) == 4);
+        drop(client);
+        until("the exec has exited", || exec_process_count(fixture) == 0);
+    };
+
+    hang_up(|request| request.ends_children_first = true);
+    assert_eq!(orphans(), "", "after a disconnect");
+
+    let request = ExecRequest {
+        args: ["sh", "-c", line].map(str::to_owned).to_vec(),
+        timeout_ms: 2000,
+        ends_children_first: true,
+        ..ExecRequest::default()
+    };
+    let result = fixture.runtime.exec("box", &request).unwrap();
+    assert!(result.timed_out && result.exit_code == 137, "{result:?}");
+    assert_eq!((exec_process_count(fixture), &*orphans()), (0, ""), "after a timeout");
+}
+
 pub(super) fn exec_gets_sighup_on_client_disconnect(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     type Change = fn(&mut ExecRequest);

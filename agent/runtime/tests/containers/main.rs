@@ -123,6 +123,7 @@ const TESTS: &[(&str, Test)] = named![
     joins_requested_namespaces,
     many_at_once,
     execs::exec_gets_sighup_on_client_disconnect,
+    execs::ended_exec_leaves_no_orphan_to_init,
     execs::exec_receives_signals,
     execs::exec_does_not_hold_container_stdin_open,
     execs::exec_output_waits_for_slow_client,
