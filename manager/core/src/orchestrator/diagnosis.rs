@@ -40,6 +40,16 @@ pub(crate) struct Diagnosis<'a> {
     pub(crate) has_failed_run: bool,
 }
 
+/// Returns the task by which a slot is judged. Until an update reaches the slot, that is its old task,
+/// and not a newer one whose update was rolled back.
+fn task_in_charge<'t>(service: &Service, tasks: &[&'t Arc<Task>]) -> Option<&'t Arc<Task>> {
+    let last = slots::last(service, tasks)?;
+    if last.spec_version == service.spec_version {
+        return Some(last);
+    }
+    tasks.iter().copied().rfind(|task| task.desired <= TaskState::Running).or(Some(last))
+}
+
 pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime) -> Diagnosis<'a> {
     if service.job.skipped {
         return Diagnosis::default();
@@ -50,7 +60,7 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
 
     let mut found = Diagnosis { has_failed_run, ..Diagnosis::default() };
     for mut tasks in slots::by_slot(store, service).into_values() {
-        let Some(last) = slots::last(service, &tasks) else { continue };
+        let Some(last) = task_in_charge(service, &tasks) else { continue };
         // A retry inherits the failure count, also from a task with another spec.
         let last_failure = tasks
             .iter()
@@ -167,7 +177,7 @@ pub(crate) fn recovery(
 ) -> Recovery {
     let mut found = Recovery::default();
     for tasks in slots::by_slot(store, service).into_values() {
-        let Some(last) = slots::last(service, &tasks) else { continue };
+        let Some(last) = task_in_charge(service, &tasks) else { continue };
         if last.is_suspended() || is_finished_work(store, service, last) {
             continue;
         }

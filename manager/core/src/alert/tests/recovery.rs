@@ -84,6 +84,23 @@ fn crash_loop_is_not_recovering_just_because_its_next_task_runs() {
 }
 
 #[test]
+fn next_deploy_does_not_revive_the_crash_loop_of_a_rolled_back_one() {
+    let mut fixture = Fixture::upgraded();
+    let version = |spec_version| Service { spec_version, last_spec_version: 3, ..web() };
+    fixture.set_task(1, &version(1), TaskState::Running, |_| ());
+    for number in 2..=4 {
+        let retire = |task: &mut Task| task.desired = TaskState::Shutdown;
+        fixture.set_task(number, &version(2), TaskState::Failed, retire);
+    }
+    fixture.cluster.put(version(1));
+    assert_eq!(fixture.during(100), NONE);
+
+    fixture.cluster.put(version(3));
+
+    assert_eq!(fixture.during(100), NONE);
+}
+
+#[test]
 fn server_that_exits_with_code_0_is_not_recovering() {
     let (mut fixture, mut server) = (Fixture::upgraded(), web());
     task_spec_of(&mut server)
