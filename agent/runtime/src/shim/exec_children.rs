@@ -4,13 +4,19 @@
 //! PostgreSQL takes an unknown child that was killed for a crash of the server, and drops all
 //! connections.
 
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::unistd::{Pid, getpgid};
 
 use crate::rootfs::root_dir::Procfs;
 use crate::sys::Process;
 
+/// How long a command may take to exit by itself after its children were hung up.
+const CLEANUP_PERIOD_MILLIS: u16 = 10_000;
+/// Maximum number of processes that one search visits, because a command can fork without end.
+const MAX_PROCESSES: usize = 256;
 /// How long children may take to end. A command may ignore them, or keep starting new ones.
 const TIME_LIMIT: Duration = Duration::from_secs(1);
 /// Pause in which the parents reap the children that have just been signaled.
@@ -20,26 +26,44 @@ const REAP_INTERVAL: Duration = Duration::from_millis(2);
 pub(super) struct Children(pub(super) Procfs);
 
 impl Children {
-    /// Sends `signal` to the other members of the command's process group, each once it has no
-    /// children left.
+    /// Hangs up the programs that the command waits for, and lets it handle their failure, as a
+    /// script does that releases a lock. Then ends what is left of its children.
+    pub(super) fn hang_up(&self, command: &Process) {
+        if self.signal_childless(command, libc::SIGHUP) {
+            let mut exited = [PollFd::new(command.as_fd(), PollFlags::POLLIN)];
+            // An error only shortens the wait.
+            let _ = poll(&mut exited, CLEANUP_PERIOD_MILLIS);
+        }
+        self.end(command, libc::SIGHUP);
+    }
+
+    /// Sends `signal` to the command's descendants, each once it has no children left.
     pub(super) fn end(&self, command: &Process, signal: libc::c_int) {
         let deadline = Instant::now() + TIME_LIMIT;
+        while self.signal_childless(command, signal) && Instant::now() < deadline {
+            std::thread::sleep(REAP_INTERVAL);
+        }
+    }
+
+    /// Signals the descendants in the command's process group that have no children. Returns whether
+    /// there were any.
+    fn signal_childless(&self, command: &Process, signal: libc::c_int) -> bool {
         let group = Pid::from_raw(command.pid());
         let mut pending = self.of(command.pid(), group);
-        while !pending.is_empty() {
-            while let Some((parent, pid)) = pending.pop() {
-                if Instant::now() >= deadline {
-                    return;
-                }
-                let children = self.of(pid, group);
-                if children.is_empty() {
-                    self.signal(parent, pid, signal);
-                }
-                pending.extend(children);
+        let mut childless = Vec::new();
+        for _ in 0..MAX_PROCESSES {
+            let Some((parent, pid)) = pending.pop() else { break };
+            let children = self.of(pid, group);
+            if children.is_empty() {
+                childless.push((parent, pid));
             }
-            std::thread::sleep(REAP_INTERVAL);
-            pending = self.of(command.pid(), group);
+            pending.extend(children);
         }
+
+        for (parent, pid) in &childless {
+            self.signal(*parent, *pid, signal);
+        }
+        !childless.is_empty()
     }
 
     /// Returns the children of `parent` that are in `group`, each as its parent's PID and its own.

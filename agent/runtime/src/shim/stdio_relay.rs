@@ -230,7 +230,7 @@ impl Relay {
             return;
         }
         if let Some(children) = &self.children {
-            children.end(process, libc::SIGHUP);
+            children.hang_up(process);
         }
         for signal in [libc::SIGHUP, libc::SIGCONT] {
             // The process may have just exited. Like the kernel, also send SIGCONT in case it is

@@ -45,15 +45,14 @@ pub(super) fn ended_exec_leaves_no_orphan_to_init(fixture: &Fixture) {
     let orphans = || fs::read_to_string(format!("/proc/{init}/task/{init}/children")).unwrap();
     // Two shells and two `sleep` processes, on three levels.
     let line = "sh -c 'sleep 500; true' | sleep 500; true";
-    let hang_up = |change| {
-        let client = start_exec(fixture, line, change);
-        until("the processes are running", || exec_process_count(fixture) == 4);
-        drop(client);
-        until("the exec has exited", || exec_process_count(fixture) == 0);
-    };
+    let with_cleanup = format!("trap 'sleep 0.2 && touch /tmp/unlocked' EXIT; {line}");
 
-    hang_up(|request| request.ends_children_first = true);
+    let client = start_exec(fixture, &with_cleanup, |request| request.ends_children_first = true);
+    until("the processes are running", || exec_process_count(fixture) == 4);
+    drop(client);
+    until("the exec has exited", || exec_process_count(fixture) == 0);
     assert_eq!(orphans(), "", "after a disconnect");
+    assert!(fixture.dir.path().join("layers/box/upper/tmp/unlocked").exists());
 
     let request = ExecRequest {
         args: ["sh", "-c", line].map(str::to_owned).to_vec(),
