@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{Mount, ServiceSpec, VolumeReplicas};
+use shoal_proto::v1::{Mount, ServiceSpec, TaskState, VolumeReplicas};
 use shoal_proto::volume::describe;
 
 use crate::rules::mounts;
@@ -36,6 +36,7 @@ pub(crate) fn scale_down_reason(
     let undecided = mounts::of_service(&earlier).filter(is_written).filter(|mount| {
         mounts::replicas(store, &earlier, mount) == VolumeReplicas::Unspecified
             && !is_shared_now(mount)
+            && !was_shared(store, service, mount)
     });
     let mut sources =
         undecided.filter_map(|mount| mounts::source(&earlier, mount, mounts::FIRST_SLOT));
@@ -46,6 +47,16 @@ pub(crate) fn scale_down_reason(
     ))
 }
 
+/// Returns whether several slots have run with `mount`. Scaling leaves no trace in a revision.
+fn was_shared(store: &Store, service: &Service, mount: &Mount) -> bool {
+    let mut writers = store.service_tasks(service.id).filter(|task| {
+        let has_run = task.state() == TaskState::Running || task.status.run_seconds > 0;
+        has_run && mounts::of_task(&task.spec).any(|own| own == mount)
+    });
+    let Some(first) = writers.next() else { return false };
+    writers.any(|other| other.slot != first.slot)
+}
+
 #[cfg(test)]
 mod tests {
     use shoal_proto::ServiceId;
@@ -53,7 +64,7 @@ mod tests {
 
     use super::*;
     use crate::rules::revision::{initial, roll_back_to, with_spec};
-    use crate::testing::{Cluster, service_spec};
+    use crate::testing::{Cluster, placed, service, service_spec, task};
 
     const DB: ServiceId = ServiceId::from_bits(1);
 
@@ -110,6 +121,27 @@ mod tests {
             assert_eq!(restored.mode(), ServiceMode::Replicated(expected), "case {case}");
             let is_explained = restored.update.message.contains("db now has one replica");
             assert_eq!(is_explained, expected == 1, "case {case}: {}", restored.update.message);
+        }
+    }
+
+    #[test]
+    fn replicas_that_have_shared_the_data_stay() {
+        let path = Mount {
+            r#type: MountType::Bind.into(),
+            source: "/srv/data".to_owned(),
+            ..Mount::default()
+        };
+        let with = |spec| Service { spec: Arc::new(spec), ..service(1, "db", 1) };
+        let (earlier, current) = (with(spec(1, Some(&path))), with(spec(3, None)));
+        let mut cluster = Cluster::default();
+        cluster.put(current.clone());
+
+        for (slot, is_scaled_down) in [(1, true), (2, false)] {
+            cluster.put(placed(task(slot.into(), &earlier, slot), 1, TaskState::Running));
+
+            let reason = scale_down_reason(&cluster.store, &current, &earlier.spec, 1);
+
+            assert_eq!(reason.is_some(), is_scaled_down, "with {slot} slots");
         }
     }
 }

@@ -25,8 +25,9 @@ pub(super) fn keep(store: &Store, revision: &StackRevision, spec: &mut StackSpec
         let keeps_count = is_count_omitted || replicas(restored) > Some(1);
         if keeps_count && let Some(note) = reason(restored) {
             set_replicas(restored, 1);
-            // A deploy would keep the current count in place of an omitted one.
-            declared.replicas_omitted = Some(false);
+            // This deploy would keep the current count in place of an omitted one. Later deploys
+            // take an unmarked count of one for omitted.
+            declared.replicas_omitted = declared.replicas_omitted.filter(|_| !is_count_omitted);
             notes.push(note);
         }
     }

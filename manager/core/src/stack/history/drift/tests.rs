@@ -225,6 +225,10 @@ fn rollback_keeps_a_scale_only_if_that_adds_no_writers() {
         assert_eq!(scene.count(), expected);
         let is_explained = summary.notes.concat().contains("app_web now has one replica");
         assert_eq!(is_explained, expected == 1, "{:?}", summary.notes);
+
+        scene.scale(2);
+        scene.apply(&first, "", None);
+        assert_eq!(scene.count(), 2, "a later deploy keeps a later scale");
     }
 }
 
