@@ -11,7 +11,7 @@ use fixture::{
     Capture, Connection, Container, create_network, inject, inside, mode, set_encryption,
 };
 use shoal_tests::connectivity::running;
-use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
+use shoal_tests::{Agent, Switch, TestCluster, serial_guard, skip, until};
 
 /// Returns the public key that the node's interface uses.
 fn public_key(agent: &Agent) -> String {
@@ -159,7 +159,18 @@ fn kernel_wireguard_is_used_by_default() {
     if skip() {
         return;
     }
-    let mut cluster = TestCluster::start(1, 1);
+    // `TestCluster::start` would replace the default setting.
+    let switch = Switch::new();
+    let mut founder = Agent::on(switch.host(1), &["--name", "m1"]);
+    founder.restart_with_defaults();
+    founder.import_busybox();
+    let mut cluster = TestCluster { switch, managers: vec![founder], workers: Vec::new() };
+    let mut joiner = cluster.joining(2, "w1", "worker", &[]);
+    joiner.restart_worker();
+    joiner.import_busybox();
+    cluster.workers.push(joiner);
+    cluster.wait_until_healthy();
+
     let manager = &cluster.managers[0];
     assert_eq!(mode(manager), "ON");
     assert!(manager.in_tunnel("ip", &["link", "show", "type", "wireguard"]).contains("shoalwg"));
